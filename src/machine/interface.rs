@@ -1,7 +1,7 @@
 //! Interfaces that a node shares with the kernel (`af_packet`).
 
 use super::Outcome;
-use super::netdev::{self, Features};
+use super::netdev::{self, Features, Link};
 use crate::machine::system::System;
 
 /// Offloads that coalesce segments into frames too large for a port's ring, as `ethtool` option and feature name.
@@ -24,30 +24,11 @@ pub fn prepare(name: &str, mtu: u16, gro: bool, system: &System, outcome: &mut O
             if let (Some("vlan"), Some(trunk)) = (link.info.kind.as_deref(), &link.parent) {
                 prepare(trunk, mtu, gro, system, outcome);
             }
-            let mut set = |setting: &[&str], done: String| {
-                let result = system.run("ip", &[&["link", "set", "dev", name], setting].concat());
-                record(result, done, outcome);
-            };
-            if link.mtu < mtu.into() {
-                set(
-                    &["mtu", &mtu.to_string()],
-                    format!("set the MTU of interface {name} to {mtu}"),
-                );
-            }
-            for (limit, current) in
-                [("gro_max_size", link.gro_max_size), ("gro_ipv4_max_size", link.gro_ipv4_max_size)]
-            {
-                if gro && current.is_some_and(|current| current > GRO_MAX_SIZE) {
-                    let done = format!("set {limit} of interface {name} to {GRO_MAX_SIZE}");
-                    set(&[limit, &GRO_MAX_SIZE.to_string()], done);
-                }
-            }
-            if !link.flags.iter().any(|flag| flag == "UP") {
-                set(&["up"], format!("brought interface {name} up"));
-            }
+            configure_link(name, &link, mtu, gro, system, outcome);
         }
         Err(error) => outcome.warnings.push(error),
     }
+
     match netdev::features(system, None, name) {
         Ok(features) => {
             for switch in offloads_to_disable(&features, gro) {
@@ -59,6 +40,38 @@ pub fn prepare(name: &str, mtu: u16, gro: bool, system: &System, outcome: &mut O
             let risk = "uploads may stall if the interface coalesces frames";
             outcome.warnings.push(format!("{error}: {risk}"));
         }
+    }
+}
+
+/// Runs `ip link set` for each setting of `link` that does not suit the node.
+fn configure_link(
+    name: &str,
+    link: &Link,
+    mtu: u16,
+    gro: bool,
+    system: &System,
+    outcome: &mut Outcome,
+) {
+    let mut set = |setting: &[&str], done: String| {
+        let result = system.run("ip", &[&["link", "set", "dev", name], setting].concat());
+        record(result, done, outcome);
+    };
+
+    if link.mtu < mtu.into() {
+        set(&["mtu", &mtu.to_string()], format!("set the MTU of interface {name} to {mtu}"));
+    }
+
+    let gro_limits =
+        [("gro_max_size", link.gro_max_size), ("gro_ipv4_max_size", link.gro_ipv4_max_size)];
+    for (limit, current) in gro_limits {
+        if gro && current.is_some_and(|current| current > GRO_MAX_SIZE) {
+            let done = format!("set {limit} of interface {name} to {GRO_MAX_SIZE}");
+            set(&[limit, &GRO_MAX_SIZE.to_string()], done);
+        }
+    }
+
+    if !link.flags.iter().any(|flag| flag == "UP") {
+        set(&["up"], format!("brought interface {name} up"));
     }
 }
 

@@ -104,19 +104,15 @@ fn run(
     is_canceled: &dyn Fn() -> bool,
 ) -> bool {
     let shown = command.join(" ");
-    match command::run(command, variables, COMMAND_TIMEOUT, is_canceled) {
-        Ok(Outcome::Exited(status)) if status.success() => {
-            match is_refresh {
-                true => {
-                    debug!(event = "claim_done", command = shown, "service address claim refreshed")
-                }
-                false => info!(
-                    event = "claim_done",
-                    command = shown,
-                    "service address moved to this node"
-                ),
-            }
-            return true;
+    let outcome = command::run(command, variables, COMMAND_TIMEOUT, is_canceled);
+    let succeeded = matches!(&outcome, Ok(Outcome::Exited(status)) if status.success());
+
+    match outcome {
+        Ok(Outcome::Exited(_)) if succeeded && is_refresh => {
+            debug!(event = "claim_done", command = shown, "service address claim refreshed");
+        }
+        Ok(Outcome::Exited(_)) if succeeded => {
+            info!(event = "claim_done", command = shown, "service address moved to this node");
         }
         Ok(Outcome::Exited(status)) => {
             error!(event = "claim_failed", command = shown, "node.claim failed: {status}");
@@ -140,7 +136,7 @@ fn run(
             error!(event = "claim_failed", command = shown, "cannot run node.claim: {error}");
         }
     }
-    false
+    succeeded
 }
 
 #[cfg(test)]

@@ -35,8 +35,26 @@ pub fn start(
     pools: impl Fn(u64) -> Vec<PoolSettings> + Send + 'static,
 ) -> std::io::Result<JoinHandle<()>> {
     let log = move || {
-        let (mut member, mut workers) = (Some(member), Some(workers));
-        let mut names = vec![pools(0); groups.into()];
+        // Events refer to pools by index, and each group changes its settings at its own time.
+        let mut pools_by_group = vec![pools(0); groups.into()];
+        let mut log_worker_event = |(origin, at_us, event): worker::events::Stamped| {
+            let group_pools = &mut pools_by_group[usize::from(origin.group.unwrap_or(0))];
+            if let Event::Directive(directive) = &event {
+                *group_pools = pools(directive.settings);
+            }
+
+            let group = origin.group.filter(|_| groups > 1);
+            worker_event(Origin { group, ..origin }, at_us, event, group_pools, &history);
+            if let Some(claims) = &claims
+                && let Some(serves) = ownership_change(&event)
+            {
+                let _gone = claims.send(serves);
+            }
+        };
+
+        // A closed channel is always ready, so it is replaced with one that never is.
+        let mut member = Some(member);
+        let mut workers = Some(workers);
         let never_member = crossbeam::channel::never();
         let never_workers = crossbeam::channel::never();
         while member.is_some() || workers.is_some() {
@@ -50,21 +68,13 @@ pub fn start(
                     Err(_) => member = None,
                 },
                 recv(workers.as_ref().unwrap_or(&never_workers)) -> event => match event {
-                    Ok((Origin { worker, group }, at_us, event)) => {
-                        let names = &mut names[usize::from(group.unwrap_or(0))];
-                        let group = group.filter(|_| groups > 1);
-                        if let Event::Directive(directive) = &event {
-                            *names = pools(directive.settings);
-                        }
-                        worker_event(Origin { worker, group }, at_us, event, names, &history);
-                        let serves = claims.as_ref().zip(ownership_change(&event));
-                        let _gone = serves.map(|(claims, serves)| claims.send(serves));
-                    }
+                    Ok(stamped) => log_worker_event(stamped),
                     Err(_) => workers = None,
                 },
             }
         }
     };
+
     thread::Builder::new().name("log".into()).spawn(log)
 }
 
@@ -90,20 +100,24 @@ fn worker_event(
             tracing::$level!(event = $name, group, worker, at_us, $($rest)+)
         };
     }
+
     // Health check events have their own log target, and are also listed by `holdfast events`.
     macro_rules! health {
         ($severity:ident $name:literal: $($text:tt)+) => {{
-            let (severity, text) = (Severity::$severity, format!($($text)+));
+            let severity = Severity::$severity;
+            let text = format!($($text)+);
             log_at!(severity, target: "holdfast::run::servers", event = $name, group, worker, at_us, "{text}");
             history.push(group, severity, $name, text);
         }};
     }
+
     let pool_at = |index: u16| pools.get(usize::from(index));
     let pool_name = |index| pool_at(index).map_or("?", |pool| &pool.name);
     let backend_name = |index, backend: u16| {
         let backend = pool_at(index).and_then(|pool| pool.backends.get(usize::from(backend)));
         format!("{}/{}", pool_name(index), backend.map_or("?", |backend| &backend.name))
     };
+
     match event {
         Event::Directive(new) => log!(debug "directive":
             epoch = new.epoch.0, silent = new.silent, "worker role set to {}", role_name(new.role)),

@@ -32,6 +32,8 @@ pub mod supervisor;
 
 use std::{
     fs::File,
+    mem,
+    path::Path,
     process::ExitCode,
     sync::{
         Arc,
@@ -45,18 +47,19 @@ use admin::{AdminClient, AdminSocket};
 use anyhow::Context;
 use config::NodeConfig;
 use config::content_loader;
-use controlplane::{AnyRegister, History};
-use dpdk::Eal;
-use engine::{content::Content, wire::ethernet::Mac};
+use controlplane::{Action, AnyRegister, History};
+use crossbeam::channel::Receiver;
+use dpdk::{Eal, Mbuf};
+use engine::{content::Content, shard::ConnectionEnd, wire::ethernet::Mac};
 use replication::Incarnation;
-use runner::Control;
+use runner::{Control, PeerCommand, Request};
 use tracing::{info, warn};
-use worker::{Clock, DpdkNic, MonotonicClock, Shares};
+use worker::{Clock, DpdkNic, MonotonicClock, Shares, WakingSender, nic::tunnels::Tunnels};
 
 use crate::{
     certificates::TlsServices, cli::RunArgs, commands::reload::describe, machine, output::warnings,
 };
-pub use logging::install as install_log;
+pub use logging::{Logging, install as install_log};
 use marks::{MarkStore, MarkThreads};
 use names::ResolverThread;
 use ports::{OpenPort, Ports};
@@ -110,28 +113,22 @@ enum End {
 /// Runs one incarnation of the node.
 fn serve(args: &RunArgs, resumed: Option<&Start>, signals: &mut Signals) -> anyhow::Result<End> {
     let mut ignored = Vec::new();
-    let loaded = match resumed {
-        Some(start) => {
-            start.parse(&args.config, &mut ignored).map(|config| (start.clone(), config))
-        }
-        None => Start::from_file(&args.config, &mut ignored),
-    };
-    let (began, config) =
-        loaded.inspect_err(|_| warnings::print(&ignored)).context("invalid configuration")?;
+    let (began, config) = load_config(&args.config, resumed, &mut ignored)?;
     let log = Arc::new(logging::install(&config.log, args.log_level.as_deref())?);
     process::abort_on_panic();
     warnings::log(&ignored);
+
     // Bind the socket first, so that a second instance of this node exits before it touches a device. Requests queue up
     // until the node is ready to respond.
     let socket = AdminSocket::bind(&config.admin_socket)?;
-    if supervisor::is_present() {
-        crate::commands::node_socket::remember(&args.config, &config.admin_socket)
-.unwrap_or_else(|error| warn!(%error, "cannot record the admin socket; drain this node before you change admin.socket"));
-    }
+    remember_socket(&args.config, &config);
+
     let content =
         Arc::new(content_loader::load(&config.content_roots, |skipped| warn!("{skipped}"))?);
     info!(files = content.len(), bytes = content.size(), "content loaded");
-    config.nonfatal.iter().for_each(|issue| warn!("{}:{issue}", args.config.display()));
+    for issue in &config.nonfatal {
+        warn!("{}:{issue}", args.config.display());
+    }
     let tls = load_tls(&config, &began.config.retired)?;
     let marks = MarkStore::open(&config)?;
 
@@ -149,8 +146,11 @@ fn serve(args: &RunArgs, resumed: Option<&Start>, signals: &mut Signals) -> anyh
     let (attachment, host) = attached.transpose()?.unzip();
     let eal = Arc::new(ports::start_eal(&config)?);
     let open = || ports::open(&eal, &config);
-    let ports = attachment.as_ref().map_or_else(open, |attachment| attachment.enter(open)?)?;
-    let assumed_ended = args.assume_ended.clone();
+    let ports = match &attachment {
+        Some(attachment) => attachment.enter(open)??,
+        None => open()?,
+    };
+
     let configs = ConfigStore::new(
         args.config.clone(),
         config.clone(),
@@ -162,41 +162,86 @@ fn serve(args: &RunArgs, resumed: Option<&Start>, signals: &mut Signals) -> anyh
     );
     configs.lock().failure = began.failure.clone();
     let core = Core {
-        began: began.clone(),
-        incarnation,
-        registers,
-        register_task,
-        assumed_ended,
-        content,
-        configs: Arc::clone(&configs),
-        socket,
-        attachment,
         host,
+        attachment,
+        socket,
+        configs: Arc::clone(&configs),
+        content,
+        assumed_ended: args.assume_ended.clone(),
+        register_task,
+        registers,
+        incarnation,
+        began: began.clone(),
     };
-    let node = start(&config, core, &eal, ports, signals)?;
+    let node = start(&config, &eal, ports, core, signals)?;
+    Ok(run_until_end(node, &config, &began, &configs, signals))
+}
+
+/// Parses the configuration that the previous incarnation has chosen, or else the file.
+fn load_config(
+    file: &Path,
+    resumed: Option<&Start>,
+    ignored: &mut Vec<String>,
+) -> anyhow::Result<(Start, NodeConfig)> {
+    let loaded = match resumed {
+        Some(start) => start.parse(file, ignored).map(|config| (start.clone(), config)),
+        None => Start::from_file(file, ignored),
+    };
+    // Without a valid configuration there is no log, so the warnings are printed.
+    loaded.inspect_err(|_| warnings::print(ignored)).context("invalid configuration")
+}
+
+/// Records the admin socket of a supervised node, so that it is found even after `file` changes.
+fn remember_socket(file: &Path, config: &NodeConfig) {
+    if supervisor::is_present()
+        && let Err(error) = crate::commands::node_socket::remember(file, &config.admin_socket)
+    {
+        warn!(
+            %error,
+            "cannot record the admin socket; drain this node before you change admin.socket"
+        );
+    }
+}
+
+/// Waits until the node is terminated, cannot join or has to restart, and then stops it.
+fn run_until_end(
+    node: Node,
+    config: &NodeConfig,
+    began: &Start,
+    configs: &ConfigStore,
+    signals: &mut Signals,
+) -> End {
     info!(
         node = config.node.name,
         cluster = config.cluster.name,
         socket = %config.admin_socket.display(),
         "node started"
     );
-    let is_terminated = signals.wait(|| reload(&config));
+    let is_terminated = signals.wait(|| reload(config));
+
     let obstacle = node.supervisor.as_ref().and_then(supervisor::Notifier::failure);
-    if is_terminated || obstacle.is_some() {
+    if is_terminated {
         node.stop();
-        return Ok(obstacle.filter(|_| !is_terminated).map_or(End::Terminated, End::CannotJoin));
+        return End::Terminated;
     }
+    if let Some(obstacle) = obstacle {
+        node.stop();
+        return End::CannotJoin(obstacle);
+    }
+
+    // The only other cause is the rollout thread, which interrupts the wait for a restart.
     // Commands merely fail during the restart if the lock cannot be created.
     let lock = admin::restart::begin(&config.admin_socket).ok();
     let (history, rollout) = node.stop();
     let Some((next, next_history)) = rollout.join().ok().flatten() else {
-        return Ok(End::Terminated);
+        return End::Terminated;
     };
+
     let running = &configs.current().config;
     rollout::log_restart(running, &next.config);
     let start =
         began.next(Choice::new(next, next_history), (running, history), &configs.lock().file);
-    Ok(End::Restart(Box::new(start), lock))
+    End::Restart(Box::new(start), lock)
 }
 
 /// Protects the process's memory if it may ever hold TLS keys, and then loads the certificates.
@@ -221,20 +266,40 @@ fn reload(running: &NodeConfig) {
     }
 }
 
-/// The components of a node other than its devices.
+/// The components of a node other than its devices. A failed start drops them in this order, so the
+/// admin socket keeps a second instance out until the host has been cleaned up.
 struct Core {
-    began: Start,
-    incarnation: Incarnation,
-    /// One register per group.
-    registers: Vec<AnyRegister>,
-    register_task: Option<RegisterThread>,
+    host: Option<host_mode::Sockets>,
+    attachment: Option<host::Attachment>,
+    socket: AdminSocket,
+    configs: Arc<ConfigStore>,
+    content: Arc<Content>,
     /// Incarnations that an operator has declared to be terminated.
     assumed_ended: Vec<Incarnation>,
-    content: Arc<Content>,
-    configs: Arc<ConfigStore>,
-    socket: AdminSocket,
-    attachment: Option<host::Attachment>,
-    host: Option<host_mode::Sockets>,
+    register_task: Option<RegisterThread>,
+    /// One register per group.
+    registers: Vec<AnyRegister>,
+    incarnation: Incarnation,
+    began: Start,
+}
+
+/// The workers before they run, and the channels to their control plane. A failed start drops the
+/// fields in this order.
+struct Dataplane {
+    control: WakingSender<Request>,
+    built: worker::Workers<DpdkNic, Control>,
+    member_events: Receiver<runner::Stamped>,
+    peer_commands: Receiver<PeerCommand>,
+    actions: Receiver<Action>,
+    fast_path_state: Option<host_mode::FastPathState>,
+    fast_path: Option<fastpath::FastPath>,
+}
+
+/// The threads that consume the events of the poll loops.
+struct Logs {
+    threads: [JoinHandle<()>; 2],
+    claims: Option<claim::Claims>,
+    history: Arc<api::EventLog>,
 }
 
 type RolloutThread = JoinHandle<Option<(rollout::Next, History)>>;
@@ -257,142 +322,168 @@ struct Node {
     attachment: Option<host::Attachment>,
 }
 
+/// Builds the workers, and starts the node's threads.
 fn start(
     config: &NodeConfig,
-    core: Core,
     eal: &Arc<Eal>,
     mut ports: Ports,
+    mut core: Core,
     signals: &Signals,
 ) -> anyhow::Result<Node> {
-    let Core {
-        began,
-        incarnation,
-        registers,
-        register_task,
-        assumed_ended,
-        content,
-        configs,
-        socket,
-        attachment,
-        host,
-    } = core;
-    let mut clock = MonotonicClock::since(Instant::now());
-    let mut worker_config =
-        config.worker(incarnation, Arc::clone(&content), configs.findings(config));
-    worker_config.vmac = Mac(ports.service_mac);
-    worker_config.acceptor = Arc::clone(&configs.certificates.acceptor);
-    // This precedes the members, which would take the time for loading the program for a stall.
-    let in_host_mode = config.node.host.as_ref().zip(attachment.as_ref());
-    let (fast_path, fast_path_state) = in_host_mode
-        .map(|(host, attachment)| {
-            host_mode::start_fast_path(host, attachment, clock, &mut worker_config)
-        })
-        .unzip();
-    let (identity, history) = (config.identity(incarnation, &content)?, began.config.history);
-    let is_first_start = history.is_empty();
-    let mut node =
-        controlplane::Node::new(config.member(), identity, registers, history, clock.now_us())?;
-    for group in 0..node.groups() {
-        node.seed_key_exchange(group, &*process::random_bytes()?);
-    }
-    assumed_ended.iter().for_each(|ended| node.assume_ended(*ended));
-    let (plane, tunnels) =
-        host.map(|host_mode::Sockets { plane, tunnels }| (plane, tunnels)).unzip();
-    let (control, channels) = Control::new(node, plane, configs.certificates.trust.clone());
-    let workers = config.node.cores.len();
-    let lan = shares(&mut ports.lan, workers)?;
-    let links = ports.links.iter_mut().map(|link| shares(link, workers));
-    let mut links: Vec<_> =
-        links.map(|link| Ok(link?.into_iter())).collect::<anyhow::Result<_>>()?;
-    if let Some(tunnels) = tunnels {
-        links.push(ports::tunnel_shares(eal, config, tunnels)?.into_iter());
-    }
-    let with_links =
-        |lan| Shares { lan, links: links.iter_mut().filter_map(Iterator::next).collect() };
-    let shares = lan.into_iter().map(with_links).collect();
-    let built = runner::build(&config.node.cores, worker_config, shares, control)?;
-    let control = worker::WakingSender::new(channels.requests, built.workers[0].waker());
-    attachment.iter().try_for_each(|attachment| host_mode::watch(attachment, control.clone()))?;
-    let wakers = built.workers.iter().map(|worker| worker.waker().clone());
-    handshakes::start(built.handshakes.into_iter().zip(wakers), &config.node.cores)
-        .context("cannot start the TLS handshake threads")?;
+    let clock = MonotonicClock::since(Instant::now());
+    let is_first_start = core.began.config.history.is_empty();
+    let dataplane = build_dataplane(config, eal, &mut ports, &mut core, clock)?;
+    let built = dataplane.built;
+    let configs = &core.configs;
 
-    let history = Arc::new(api::EventLog::default());
-    let claims = claim::start(config).context("cannot start the node.claim thread")?;
-    let named = Arc::clone(&configs);
-    let pools = move |number| named.activate(number);
-    let serves = claims.as_ref().map(claim::Claims::sender);
-    let groups = config.cluster.groups;
-    let log =
-        events::start(groups, channels.events, built.events, Arc::clone(&history), serves, pools)
-            .context("cannot start the logging thread")?;
-    let connections = connection_log::start(built.ends, Arc::clone(&configs))
-        .context("cannot start the connection logging thread")?;
-    let names = ResolverThread::start(&configs, &built.queries)
+    let logs = start_logs(config, configs, dataplane.member_events, built.events, built.ends)?;
+    let names = ResolverThread::start(configs, &built.queries)
         .context("cannot start the DNS resolver thread")?;
-    let register = register_task.as_ref().map(RegisterThread::handle);
+    let register = core.register_task.as_ref().map(RegisterThread::handle);
     let nic_status = nics::NicStatus::default();
-    let nics = nics::start(config, ports, control.clone(), nic_status.clone())
+    let nics = nics::start(config, ports, dataplane.control.clone(), nic_status.clone())
         .context("cannot start the NIC monitoring thread")?;
-    let queries = (control, built.queries);
-    let mut sources = api::Sources::new(
-        config,
-        Arc::clone(&configs),
-        clock,
-        queries,
-        history,
-        register,
-        nic_status,
-    );
-    sources.fast_path = fast_path_state;
+
+    // The following threads reach the poll loops through `sources`.
+    let queries = (dataplane.control, built.queries);
+    let store = Arc::clone(configs);
+    let mut sources =
+        api::Sources::new(config, store, clock, queries, logs.history, register, nic_status);
+    sources.fast_path = dataplane.fast_path_state;
     let sources = Arc::new(sources);
-    let marks = MarkThreads::start(&configs, Arc::clone(&sources))
+    let marks = MarkThreads::start(configs, Arc::clone(&sources))
         .context("cannot start the threads that store stale marks")?;
     let metrics = metrics::start(config.metrics, Arc::clone(&sources))?;
-    let lone_start =
-        Duration::from_micros(config.member().lone_start_us) + config.register.fencing_time();
-    let startup =
-        supervisor::Startup::new(Instant::now(), lone_start, began.was_ready, is_first_start);
+    let startup = begin_startup(config, core.began.was_ready, is_first_start);
     let supervisor = supervisor::watch(&sources, startup, signals.interrupter())?;
-    api::execute_peer_commands(Arc::clone(&sources), channels.commands)?;
+    api::execute_peer_commands(Arc::clone(&sources), dataplane.peer_commands)?;
+
     // A node that was terminated during startup must not run at all, because a peer may be waiting to switch over to it.
     let is_terminated = signals.is_terminated();
     let stop = Arc::new(AtomicBool::new(is_terminated));
-    let mut threads = Vec::with_capacity(workers);
-    for (worker, core) in built.workers.into_iter().zip(&config.node.cores) {
-        let thread = runner::spawn(worker, *core, clock, Arc::clone(&stop), Arc::clone(eal));
-        threads.push(thread.context("cannot start a worker thread")?);
-    }
+    let workers = spawn_workers(built.workers, &config.node.cores, clock, &stop, eal)?;
+
     // Requests wait for this offer, because a status without it would imply that the node's file is in effect.
-    if let Some(text) = began.file.filter(|_| !is_terminated) {
+    if let Some(text) = core.began.file.filter(|_| !is_terminated) {
         configs.offer_own_file(&sources, &text);
     }
-    let probes = probes::Probes::start(config, attachment.as_ref(), &sources, &configs)
+    let probes = probes::Probes::start(config, core.attachment.as_ref(), &sources, configs)
         .context("cannot start a probe thread")?;
+    let interrupter = signals.interrupter();
     let rollout =
-        rollout::start(Arc::clone(&sources), configs, channels.actions, signals.interrupter())
+        rollout::start(Arc::clone(&sources), core.configs, dataplane.actions, interrupter)
             .context("cannot start the rollout thread")?;
-    let admin = api::start(socket, sources)?;
+    let admin = api::start(core.socket, sources)?;
     admin::restart::finish(&config.admin_socket);
-    let logs = [log, connections];
-    let (workers, register) = (threads, register_task);
+
     Ok(Node {
         stop,
         workers,
         nics,
         admin,
-        logs,
+        logs: logs.threads,
         names,
         rollout,
         marks,
         probes,
         metrics,
-        claims,
+        claims: logs.claims,
         supervisor,
-        register,
-        fast_path: fast_path.flatten(),
-        attachment,
+        register: core.register_task,
+        fast_path: dataplane.fast_path,
+        attachment: core.attachment,
     })
+}
+
+/// Builds the workers and their control plane, and starts the fast path and the handshake threads.
+/// Takes the registers, the history and the host's sockets out of `core`.
+fn build_dataplane(
+    config: &NodeConfig,
+    eal: &Eal,
+    ports: &mut Ports,
+    core: &mut Core,
+    clock: MonotonicClock,
+) -> anyhow::Result<Dataplane> {
+    let findings = core.configs.findings(config);
+    let mut worker_config = config.worker(core.incarnation, Arc::clone(&core.content), findings);
+    worker_config.vmac = Mac(ports.service_mac);
+    worker_config.acceptor = Arc::clone(&core.configs.certificates.acceptor);
+
+    // The program is loaded before the members exist, or they would mistake the delay for a stall.
+    let in_host_mode = config.node.host.as_ref().zip(core.attachment.as_ref());
+    let (fast_path, fast_path_state) = in_host_mode
+        .map(|(host, attachment)| {
+            host_mode::start_fast_path(host, attachment, clock, &mut worker_config)
+        })
+        .unzip();
+
+    let members = build_members(config, core, clock)?;
+    let (plane, tunnels) = core.host.take().map(|host| (host.plane, host.tunnels)).unzip();
+    let (control, channels) = Control::new(members, plane, core.configs.certificates.trust.clone());
+    let shares = worker_shares(config, eal, ports, tunnels)?;
+    let mut built = runner::build(&config.node.cores, worker_config, shares, control)?;
+
+    // An idle worker may block, so each thread that gives it work needs its waker.
+    let control = WakingSender::new(channels.requests, built.workers[0].waker());
+    if let Some(attachment) = &core.attachment {
+        host_mode::watch(attachment, control.clone())?;
+    }
+    let wakers = built.workers.iter().map(|worker| worker.waker().clone());
+    handshakes::start(mem::take(&mut built.handshakes).into_iter().zip(wakers), &config.node.cores)
+        .context("cannot start the TLS handshake threads")?;
+
+    Ok(Dataplane {
+        control,
+        built,
+        member_events: channels.events,
+        peer_commands: channels.commands,
+        actions: channels.actions,
+        fast_path_state,
+        fast_path: fast_path.flatten(),
+    })
+}
+
+fn build_members(
+    config: &NodeConfig,
+    core: &mut Core,
+    mut clock: MonotonicClock,
+) -> anyhow::Result<controlplane::Node<AnyRegister>> {
+    let identity = config.identity(core.incarnation, &core.content)?;
+    let registers = mem::take(&mut core.registers);
+    let history = mem::take(&mut core.began.config.history);
+    let mut node =
+        controlplane::Node::new(config.member(), identity, registers, history, clock.now_us())?;
+
+    for group in 0..node.groups() {
+        node.seed_key_exchange(group, &*process::random_bytes()?);
+    }
+    for ended in &core.assumed_ended {
+        node.assume_ended(*ended);
+    }
+    Ok(node)
+}
+
+/// Returns each worker's handles to the LAN port and the links. `tunnels` is the link in host mode.
+fn worker_shares(
+    config: &NodeConfig,
+    eal: &Eal,
+    ports: &mut Ports,
+    tunnels: Option<Vec<Tunnels<Mbuf>>>,
+) -> anyhow::Result<Vec<Shares<DpdkNic>>> {
+    let workers = config.node.cores.len();
+    let lan = shares(&mut ports.lan, workers)?;
+    let mut links = Vec::new();
+    for link in &mut ports.links {
+        links.push(shares(link, workers)?.into_iter());
+    }
+    if let Some(tunnels) = tunnels {
+        links.push(ports::tunnel_shares(eal, config, tunnels)?.into_iter());
+    }
+
+    // The handles are grouped by port so far, and each worker takes the next one of every port.
+    let with_links =
+        |lan| Shares { lan, links: links.iter_mut().filter_map(Iterator::next).collect() };
+    Ok(lan.into_iter().map(with_links).collect())
 }
 
 /// Returns one handle to the port per worker. The available queues are assigned to the first workers.
@@ -401,6 +492,55 @@ fn shares(open: &mut OpenPort, workers: usize) -> anyhow::Result<Vec<DpdkNic>> {
     let mut queues = open.port.take_queues().into_iter();
     let share = |_| DpdkNic::new(&open.port, mac, queues.next(), open.pool);
     Ok((0..workers).map(share).collect())
+}
+
+fn start_logs(
+    config: &NodeConfig,
+    configs: &Arc<ConfigStore>,
+    member_events: Receiver<runner::Stamped>,
+    worker_events: Receiver<worker::events::Stamped>,
+    ends: Receiver<ConnectionEnd>,
+) -> anyhow::Result<Logs> {
+    // The logging thread sees the changes of VIP ownership, so it also triggers `node.claim`.
+    let claims = claim::start(config).context("cannot start the node.claim thread")?;
+    let ownership = claims.as_ref().map(claim::Claims::sender);
+
+    let history = Arc::new(api::EventLog::default());
+    let store = Arc::clone(configs);
+    let pools = move |number| store.activate(number);
+    let groups = config.cluster.groups;
+    let events =
+        events::start(groups, member_events, worker_events, Arc::clone(&history), ownership, pools)
+            .context("cannot start the logging thread")?;
+
+    let connections = connection_log::start(ends, Arc::clone(configs))
+        .context("cannot start the connection logging thread")?;
+    Ok(Logs { threads: [events, connections], claims, history })
+}
+
+fn begin_startup(
+    config: &NodeConfig,
+    was_ready: bool,
+    is_first_start: bool,
+) -> supervisor::Startup {
+    let lone_start =
+        Duration::from_micros(config.member().lone_start_us) + config.register.fencing_time();
+    supervisor::Startup::new(Instant::now(), lone_start, was_ready, is_first_start)
+}
+
+fn spawn_workers(
+    workers: Vec<runner::Worker>,
+    cores: &[u16],
+    clock: MonotonicClock,
+    stop: &Arc<AtomicBool>,
+    eal: &Arc<Eal>,
+) -> anyhow::Result<Vec<JoinHandle<runner::Worker>>> {
+    let mut threads = Vec::with_capacity(cores.len());
+    for (worker, core) in workers.into_iter().zip(cores) {
+        let thread = runner::spawn(worker, *core, clock, Arc::clone(stop), Arc::clone(eal));
+        threads.push(thread.context("cannot start a worker thread")?);
+    }
+    Ok(threads)
 }
 
 impl Node {

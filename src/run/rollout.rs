@@ -161,45 +161,62 @@ fn following(
     running: &NodeConfig,
     peer: &PeerConfig,
 ) -> Result<(Next, Content), String> {
-    let joining = |own_paths| {
+    // This node's own paths take precedence, but the pending change may itself be a path. If the
+    // peer's paths fail too, the first error is reported.
+    let attempt = |own_paths| {
         let config = file.with_cluster(&peer.source, own_paths)?;
-        let own = file.clone().succeeding(&config);
-        let mut changes = changes::between(&config, &own).into_iter();
-        if let Some(fixed) =
-            changes.find(|change| change.effect == Effect::Stop && change.cause.is_none())
-        {
-            let (key, effect) = (fixed.key, fixed.effect.description());
+        load_for_joining(config, file, running, peer)
+    };
+    attempt(true).or_else(|error| attempt(false).map_err(|_| error))
+}
+
+/// Loads what this node needs to join `peer`. `config` is `file` with the peer's `[cluster]` table.
+fn load_for_joining(
+    config: NodeConfig,
+    file: &NodeConfig,
+    running: &NodeConfig,
+    peer: &PeerConfig,
+) -> Result<(Next, Content), String> {
+    let own = file.clone().succeeding(&config);
+    for change in changes::between(&config, &own) {
+        if change.effect == Effect::Stop && change.cause.is_none() {
+            let key = change.key;
+            let effect = change.effect.description();
             return Err(format!(
                 "the file differs in {key}, which {effect}; to join instead, undo that and restart this node"
             ));
         }
-        // The primary may be waiting for this file, which differed only in the default of the virtual MAC address.
-        let is_awaited = own.manifest() != running.manifest()
-            && peer.offered.is_some_and(|[config, _]| config == *own.manifest().digest());
-        if is_awaited {
-            return load_files(own, Vec::new());
-        }
-        let is_retired =
-            |name: &&String| peer.is_older_than_file && !file.cluster.tls.contains_key(*name);
-        let retired = config.cluster.tls.keys().filter(is_retired).cloned().collect();
-        let (next, content) = load_files(config, retired)?;
-        let identity =
-            next.config.identity(Incarnation(1), &content).map_err(|error| error.to_string())?;
-        match identity.manifests_for(Some(peer.log_version)).map(|manifest| *manifest.digest()) {
-            [digest, _] if digest != peer.digests[0] => {
-                Err("the secret or the [register] table differs".into())
-            }
-            [_, digest] if digest != peer.digests[1] => {
-                let roots =
-                    next.config.content_roots.iter().map(|root| root.folder.display().to_string());
-                Err(format!(
-                    "the files in {} differ from the peer's",
-                    Vec::from_iter(roots).join(", ")
-                ))
-            }
-            _ => Ok((next, content)),
-        }
-    };
-    // The pending change may itself be a path.
-    joining(true).or_else(|error| joining(false).map_err(|_| error))
+    }
+
+    // The primary may be waiting for this file, which differed only in the default of the virtual
+    // MAC address.
+    let is_awaited = own.manifest() != running.manifest()
+        && peer.offered.is_some_and(|[config, _]| config == *own.manifest().digest());
+    if is_awaited {
+        return load_files(own, Vec::new());
+    }
+
+    let is_retired =
+        |name: &&String| peer.is_older_than_file && !file.cluster.tls.contains_key(*name);
+    let retired = config.cluster.tls.keys().filter(is_retired).cloned().collect();
+    let (next, content) = load_files(config, retired)?;
+    check_digests(&next.config, &content, peer)?;
+    Ok((next, content))
+}
+
+/// Checks that the peer has the same configuration and content, as its log version compares them.
+fn check_digests(config: &NodeConfig, content: &Content, peer: &PeerConfig) -> Result<(), String> {
+    let identity = config.identity(Incarnation(1), content).map_err(|error| error.to_string())?;
+    let [config_digest, content_digest] =
+        identity.manifests_for(Some(peer.log_version)).map(|manifest| *manifest.digest());
+
+    if config_digest != peer.digests[0] {
+        return Err("the secret or the [register] table differs".into());
+    }
+    if content_digest != peer.digests[1] {
+        let roots = config.content_roots.iter().map(|root| root.folder.display().to_string());
+        let roots = Vec::from_iter(roots).join(", ");
+        return Err(format!("the files in {roots} differ from the peer's"));
+    }
+    Ok(())
 }

@@ -87,38 +87,45 @@ pub fn watch<S: AdminSource>(
     if !is_present() {
         return Ok(None);
     }
+
     HAS_REPORTED_READY.store(startup.was_ready, Ordering::Relaxed);
     let watchdog = sd_notify::watchdog_enabled();
+    let keepalive = watchdog.map(|timeout| timeout / KEEPALIVES_PER_TIMEOUT);
     let notify = move |states: &[NotifyState<'_>]| {
         notify(states);
         if let [NotifyState::Ready] = states {
-            HAS_REPORTED_READY.store(true, Ordering::Relaxed);
-            // A restart has extended the timeout.
-            if let Some(timeout) =
-                watchdog.filter(|_| env::args_os().any(|argument| argument == super::restart::FLAG))
-            {
-                notify(&[NotifyState::WatchdogUsec(
-                    timeout.as_micros().try_into().unwrap_or(u32::MAX),
-                )]);
-            }
+            record_ready(watchdog);
         }
     };
-    let keepalive = watchdog.map(|timeout| timeout / KEEPALIVES_PER_TIMEOUT);
-    let (source, failure) = (Arc::clone(source), Arc::new(OnceLock::new()));
+
+    let source = Arc::clone(source);
+    let failure = Arc::new(OnceLock::new());
     let (stop, stopped) = mpsc::channel();
     let notifier = Notifier { _stop: stop, failure: Arc::clone(&failure) };
-    let report = move || {
+    let work = move || {
         let poll = || source.status().ok();
-        if let Some(reason) =
-            report(&mut startup, keepalive, &stopped, poll, notify, || leave(&*source))
-        {
+        let try_leave = || leave(&*source);
+        if let Some(reason) = report(&mut startup, keepalive, &stopped, poll, notify, try_leave) {
             failure.get_or_init(|| reason);
             main.interrupt();
         }
     };
-    let thread = thread::Builder::new().name("supervisor".into()).spawn(report);
+
+    let thread = thread::Builder::new().name("supervisor".into()).spawn(work);
     thread.context("cannot start the supervisor notification thread")?;
     Ok(Some(notifier))
+}
+
+/// Records that the node is ready, and restores the watchdog's timeout if a restart extended it.
+fn record_ready(watchdog: Option<Duration>) {
+    HAS_REPORTED_READY.store(true, Ordering::Relaxed);
+
+    if let Some(timeout) = watchdog
+        && env::args_os().any(|argument| argument == super::restart::FLAG)
+    {
+        let timeout_us = timeout.as_micros().try_into().unwrap_or(u32::MAX);
+        notify(&[NotifyState::WatchdogUsec(timeout_us)]);
+    }
 }
 
 /// Returns whether the node holds no state and will not accept any, so that it can stop.
@@ -145,37 +152,47 @@ fn report(
     notify: impl Fn(&[NotifyState<'_>]),
     leave: impl Fn() -> bool,
 ) -> Option<String> {
-    let (mut reported, mut extended, mut is_ready) = (String::new(), None, false);
+    let mut reported_line = String::new();
+    let mut extended_at = None;
+    let mut is_ready = false;
+
     loop {
-        let (now, status) = (Instant::now(), poll());
+        let now = Instant::now();
+        let status = poll();
+        // A node that stopped during the poll must not be reported as unresponsive.
         if stopped.try_recv() == Err(TryRecvError::Disconnected) {
             return None;
         }
+
         let member = status.as_ref().map(least_settled);
         let line = member.map_or_else(|| "poll loops are not responding".into(), status_line);
-        if line != reported {
+        if line != reported_line {
             notify(&[NotifyState::Status(&line)]);
-            reported = line;
+            reported_line = line;
         }
+
         if is_ready {
             // Withhold the keepalive if the poll loops have stalled, so that the supervisor kills the node.
             if keepalive.is_some() && status.is_some() {
                 notify(&[NotifyState::Watchdog]);
             }
         } else {
+            let is_extension_due =
+                extended_at.is_none_or(|at| now - at > EXTENSION / KEEPALIVES_PER_TIMEOUT);
             match startup.update(now, status.as_ref()) {
                 Some(Outcome::Ready) => {
                     is_ready = true;
                     notify(&[NotifyState::Ready]);
                 }
-                Some(Outcome::Failed) if leave() => return Some(reported),
-                _ if extended.is_none_or(|at| now - at > EXTENSION / KEEPALIVES_PER_TIMEOUT) => {
+                Some(Outcome::Failed) if leave() => return Some(reported_line),
+                _ if is_extension_due => {
                     notify(&[NotifyState::ExtendTimeoutUsec(EXTENSION.as_micros() as u32)]);
-                    extended = Some(now);
+                    extended_at = Some(now);
                 }
                 _ => {}
             }
         }
+
         let pause = match is_ready {
             true => keepalive.map_or(POLL_INTERVAL, |keepalive| keepalive.min(POLL_INTERVAL)),
             false => STARTUP_POLL_INTERVAL,

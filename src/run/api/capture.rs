@@ -236,12 +236,13 @@ fn comment(reason: Counter) -> String {
 
 /// Translates a connection filter into a condition on packets.
 fn condition(expression: &Expression, services: &[ServiceSettings]) -> Result<Condition, String> {
-    let all = |parts: &[Expression]| -> Result<Vec<_>, String> {
+    let translate = |parts: &[Expression]| -> Result<Vec<_>, String> {
         parts.iter().map(|part| condition(part, services)).collect()
     };
-    let found = match expression {
-        Expression::Any(parts) => Condition::Any(all(parts)?),
-        Expression::All(parts) => Condition::All(all(parts)?),
+
+    Ok(match expression {
+        Expression::Any(parts) => Condition::Any(translate(parts)?),
+        Expression::All(parts) => Condition::All(translate(parts)?),
         Expression::Not(part) => Condition::Not(Box::new(condition(part, services)?)),
         Expression::Address { side, network, port, equal: wanted } => {
             let network = network.map(|Network { address, prefix }| {
@@ -252,31 +253,34 @@ fn condition(expression: &Expression, services: &[ServiceSettings]) -> Result<Co
             negate_unless(Condition::All(network.into_iter().chain(port).collect()), *wanted)
         }
         Expression::Port { side, compare, port } => {
-            let (port, side) = (*port, packet_side(*side));
-            let none = RangeInclusive::new(1, 0);
-            let ports = match compare {
-                Compare::Equal | Compare::NotEqual => port..=port,
-                Compare::Less => port.checked_sub(1).map_or(none, |last| 0..=last),
-                Compare::LessOrEqual => 0..=port,
-                Compare::Greater => port.checked_add(1).map_or(none, |first| first..=u16::MAX),
-                Compare::GreaterOrEqual => port..=u16::MAX,
-            };
-            negate_unless(Condition::Ports(side, ports), *compare != Compare::NotEqual)
+            port_condition(packet_side(*side), *compare, *port)
         }
         Expression::Service { name, equal: wanted } => {
-            let service = services.iter().find(|service| service.name == *name);
-            let service = service.ok_or_else(|| {
+            let Some(service) = services.iter().find(|service| service.name == *name) else {
                 let known: Vec<_> = services.iter().map(|known| known.name.as_str()).collect();
-                format!("unknown service {name:?}: expected one of {}", known.join(", "))
-            })?;
+                let known = known.join(", ");
+                return Err(format!("unknown service {name:?}: expected one of {known}"));
+            };
             negate_unless(packets_of(service), *wanted)
         }
         Expression::State(_) => {
             let message = "cannot filter packets by state; use src, dst, sport, dport or service";
             return Err(message.into());
         }
+    })
+}
+
+fn port_condition(side: Side, compare: Compare, port: u16) -> Condition {
+    // No port is below 0 or above 65535, so those comparisons yield an empty range.
+    let none = RangeInclusive::new(1, 0);
+    let ports = match compare {
+        Compare::Equal | Compare::NotEqual => port..=port,
+        Compare::Less => port.checked_sub(1).map_or(none, |last| 0..=last),
+        Compare::LessOrEqual => 0..=port,
+        Compare::Greater => port.checked_add(1).map_or(none, |first| first..=u16::MAX),
+        Compare::GreaterOrEqual => port..=u16::MAX,
     };
-    Ok(found)
+    negate_unless(Condition::Ports(side, ports), compare != Compare::NotEqual)
 }
 
 fn packets_of(service: &ServiceSettings) -> Condition {

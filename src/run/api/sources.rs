@@ -29,7 +29,7 @@ use runner::{Control, Request};
 use tracing::info;
 use worker::{
     Clock, MonotonicClock, Query, Revision, WakingSender,
-    query::{AfterReading, ListCursor, Summary},
+    query::{AfterReading, ListCursor, ShardSummary, Summary},
 };
 
 use super::{EventLog, capture::Captures, groups, health, latency, rows, tls};
@@ -169,44 +169,63 @@ impl Sources {
     fn summaries(&self) -> Result<Vec<Summary>, Unavailable> {
         self.workers.iter().map(|worker| send_query(worker, Query::Summary)).collect()
     }
+
+    /// Adds the keys of a pending reload to a member's status, and warns of an unused witness.
+    fn describe_pending_reload(&self, member: &mut MemberStatus) {
+        let Some(reload) = &mut member.reload else { return };
+        reload.keys = self.configs.pending_keys();
+
+        let is_outdated = member.file == controlplane::fields::FileState::Outdated;
+        if is_outdated && reload.keys.iter().any(|key| key == "register.kind") {
+            let obstacle = "the witness in this node's file is not in use; give all nodes the same \
+                            [register] table, and reload them";
+            member.takeover_obstacle.get_or_insert(obstacle.into());
+        }
+    }
+
+    fn vip_status(
+        &self,
+        vip: &config::Cidr,
+        config: &NodeConfig,
+        summaries: &[Summary],
+    ) -> VipStatus {
+        // The main worker claims a group's addresses on behalf of all workers.
+        let group = config.cluster.announcer(vip.address.into());
+        let main_worker = &summaries[usize::from(group) * self.cores.len()];
+        let conflict =
+            main_worker.conflict.filter(|conflict| conflict.address == vip.address.into());
+        let mac = host_mode::mac_of(config, vip.address).unwrap_or(config.cluster.vmac_of(group));
+
+        VipStatus {
+            address: vip.to_string(),
+            mac: mac.to_string(),
+            owned: main_worker.serving,
+            conflict: conflict.map(|conflict| conflict.mac.to_string()),
+        }
+    }
 }
 
 impl AdminSource for Sources {
     fn status(&self) -> Result<Status, Unavailable> {
         let mut members = self.members()?;
         for member in &mut members {
-            let Some(reload) = &mut member.reload else { continue };
-            reload.keys = self.configs.pending_keys();
-            if member.file == controlplane::fields::FileState::Outdated
-                && reload.keys.iter().any(|key| key == "register.kind")
-            {
-                let obstacle = "the witness in this node's file is not in use; give all nodes the same [register] table, and reload them";
-                member.takeover_obstacle.get_or_insert(obstacle.into());
-            }
+            self.describe_pending_reload(member);
         }
+
         let summaries = self.summaries()?;
         let loaded = self.active_config(&summaries);
         let cluster = &loaded.config.cluster;
         // The clock starts at node startup, so it also gives the uptime.
         let now_us = self.clock.clone().now_us();
+
+        // The summaries are ordered by group, with one per core. A single group is not listed,
+        // because the node's own status describes it.
         let cores = self.cores.len();
-        let vip = |vip: &config::Cidr| {
-            // The main worker claims a group's addresses on behalf of all workers.
-            let group = cluster.announcer(vip.address.into());
-            let main_worker = &summaries[usize::from(group) * cores];
-            let conflict =
-                main_worker.conflict.filter(|conflict| conflict.address == vip.address.into());
-            VipStatus {
-                address: vip.to_string(),
-                mac: host_mode::mac_of(&loaded.config, vip.address)
-                    .unwrap_or(cluster.vmac_of(group))
-                    .to_string(),
-                owned: main_worker.serving,
-                conflict: conflict.map(|conflict| conflict.mac.to_string()),
-            }
-        };
+        let listed_groups =
+            members.iter().zip(summaries.chunks(cores)).filter(|_| members.len() > 1);
+        let vip = |vip| self.vip_status(vip, &loaded.config, &summaries);
         let worker = |first| self.worker_status(first, &summaries);
-        let several = members.iter().zip(summaries.chunks(cores)).filter(|_| members.len() > 1);
+
         Ok(Status {
             version: env!("CARGO_PKG_VERSION").into(),
             versions: versions::own(),
@@ -215,7 +234,7 @@ impl AdminSource for Sources {
             now_us,
             uptime_us: now_us,
             member: groups::aggregate(&members),
-            groups: several.map(|(member, own)| self.group_status(member, own)).collect(),
+            groups: listed_groups.map(|(member, own)| self.group_status(member, own)).collect(),
             vips: cluster.vips.iter().map(vip).collect(),
             connections: connection_counts(&summaries, cluster.max_connections),
             memory: memory(&summaries),
@@ -535,51 +554,71 @@ fn pools(summaries: &[Summary], cluster: &Cluster) -> Vec<PoolStatus> {
     // Weights and addresses may differ between groups. Show those of a group whose primary is this node.
     let mut served_last: Vec<_> = summaries.iter().collect();
     served_last.sort_by_key(|summary| summary.serving);
-    let status = |(index, config): (usize, &PoolSettings)| {
-        let backend = |backend: &BackendConfig| BackendStatus {
-            name: backend.name.clone(),
-            address: address(backend),
-            weight: backend.weight,
-            backup: backend.backup,
-            ..BackendStatus::default()
-        };
-        let backends = config.backends.iter().map(backend).collect();
-        let mut all = PoolStatus { name: config.name.clone(), backends, ..PoolStatus::default() };
+
+    let mut pools = Vec::with_capacity(cluster.pools.len());
+    for (index, config) in cluster.pools.iter().enumerate() {
+        let mut pool = configured_pool(config);
         for shard in served_last.iter().flat_map(|summary| &summary.shards) {
-            let Some((counts, backends)) = shard.pools.get(index) else { continue };
-            add(&mut all.counters, "", counts.iter());
-            let causes =
-                shard.replay_causes[index].iter().map(|(cause, count)| (cause.name(), *count));
-            let (open, staleness) = &shard.standbys[index];
-            if config.replay().is_some() {
-                add(&mut all.counters, "", counts.replay.iter());
-                add(&mut all.replay_causes, "", causes);
-            } else if config.standby().is_some() {
-                let standby = all.standby.get_or_insert_default();
-                standby.protected += u64::from(open.protected);
-                standby.unprotected += u64::from(open.unprotected);
-                add(&mut standby.causes, "", causes);
-            }
-            for (backend_index, (sum, counts)) in all.backends.iter_mut().zip(backends).enumerate()
-            {
-                sum.weight = counts.weight;
-                sum.writer = shard.writers[index] == Some(backend_index as u16);
-                sum.stale = staleness[backend_index].cause().map(|cause| cause.name().to_owned());
-                if let Some(addr) = counts.addr {
-                    let configured = config.backends[backend_index].endpoint;
-                    sum.address = format_endpoint(Endpoint { addr, ..configured });
-                }
-                sum.connections += u64::from(counts.connections);
-                sum.opened += counts.opened;
-                sum.failed += counts.failed;
-                sum.bytes_to += counts.bytes_to;
-                sum.bytes_from += counts.bytes_from;
-            }
+            add_shard_to_pool(&mut pool, index, config, shard);
         }
-        health::add(&mut all.backends, index, summaries);
-        all
+        health::add(&mut pool.backends, index, summaries);
+        pools.push(pool);
+    }
+    pools
+}
+
+/// Returns a pool's status with only the values from the configuration.
+fn configured_pool(config: &PoolSettings) -> PoolStatus {
+    let backend = |backend: &BackendConfig| BackendStatus {
+        name: backend.name.clone(),
+        address: address(backend),
+        weight: backend.weight,
+        backup: backend.backup,
+        ..BackendStatus::default()
     };
-    cluster.pools.iter().enumerate().map(status).collect()
+    let backends = config.backends.iter().map(backend).collect();
+    PoolStatus { name: config.name.clone(), backends, ..PoolStatus::default() }
+}
+
+/// Adds what a shard reports about the pool at `index`.
+fn add_shard_to_pool(
+    pool: &mut PoolStatus,
+    index: usize,
+    config: &PoolSettings,
+    shard: &ShardSummary,
+) {
+    let Some((counts, backends)) = shard.pools.get(index) else { return };
+    add(&mut pool.counters, "", counts.iter());
+
+    // Both kinds of backend failover count their causes in the same table.
+    let causes = shard.replay_causes[index].iter().map(|(cause, count)| (cause.name(), *count));
+    let (open, staleness) = &shard.standbys[index];
+    if config.replay().is_some() {
+        add(&mut pool.counters, "", counts.replay.iter());
+        add(&mut pool.replay_causes, "", causes);
+    } else if config.standby().is_some() {
+        let standby = pool.standby.get_or_insert_default();
+        standby.protected += u64::from(open.protected);
+        standby.unprotected += u64::from(open.unprotected);
+        add(&mut standby.causes, "", causes);
+    }
+
+    for (backend_index, (sum, counts)) in pool.backends.iter_mut().zip(backends).enumerate() {
+        // These values cannot be summed, so the shard that is added last determines them.
+        sum.weight = counts.weight;
+        sum.writer = shard.writers[index] == Some(backend_index as u16);
+        sum.stale = staleness[backend_index].cause().map(|cause| cause.name().to_owned());
+        if let Some(addr) = counts.addr {
+            let configured = config.backends[backend_index].endpoint;
+            sum.address = format_endpoint(Endpoint { addr, ..configured });
+        }
+
+        sum.connections += u64::from(counts.connections);
+        sum.opened += counts.opened;
+        sum.failed += counts.failed;
+        sum.bytes_to += counts.bytes_to;
+        sum.bytes_from += counts.bytes_from;
+    }
 }
 
 fn link(summaries: &[Summary], now_us: u64) -> LinkStatus {

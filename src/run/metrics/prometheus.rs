@@ -4,7 +4,8 @@
 use std::{collections::BTreeMap, fmt::Write as _};
 
 use admin::{
-    Bucket, Counters, Distribution, GroupStatus, LatencyReport, RegisterStatus, Status, TlsStatus,
+    Bucket, Counters, Distribution, GroupStatus, LatencyReport, RegisterStatus, StandbyStatus,
+    Status, TlsStatus,
 };
 use controlplane::fitness::Test;
 use controlplane::{NodeState, fields::FileState, status::PathStatus};
@@ -179,6 +180,7 @@ fn node(status: &Status, metrics: &mut Metrics) {
         [("cluster", &*status.cluster), ("node", &member.node), ("version", &status.version)];
     let help = "Cluster name, node name and version of this node; always 1.";
     metrics.gauge("info", help, &labels, 1.0);
+
     let serves = status.is_serving();
     metrics.gauge("serving", "Whether this node owns the service address.", &[], number(serves));
     let help = "Whether a backup exists and all in-sync nodes agree on this.";
@@ -192,28 +194,33 @@ fn node(status: &Status, metrics: &mut Metrics) {
         let help = "1 for the node's current role, 0 for the other roles.";
         metrics.gauge("role", help, &[("role", role)], number(is_current));
     }
+
     let conflicts = status.vips.iter().filter(|vip| vip.conflict.is_some()).count();
     let help = "Number of service addresses that another host is also using.";
     metrics.gauge("address_conflicts", help, &[], conflicts as f64);
     let help = "Time since the node started, in seconds.";
     metrics.gauge("uptime_seconds", help, &[], seconds(status.uptime_us));
+
     let connections = &status.connections;
     let help = "Number of connections in any TCP state.";
     metrics.gauge("connections", help, &[], connections.open as f64);
     let help = "Maximum number of connections.";
     metrics.gauge("connections_limit", help, &[], connections.limit as f64);
+
     let memory = &status.memory;
     let bytes = |blocks: u64| (blocks * memory.block_bytes) as f64;
     let help = "Buffer memory in use, in bytes.";
     metrics.gauge("buffer_bytes", help, &[], bytes(memory.pool_blocks_used));
     let help = "Total buffer memory, in bytes.";
     metrics.gauge("buffer_limit_bytes", help, &[], bytes(memory.pool_blocks));
+
     if let Some(fast_path) = &status.fast_path {
         let help = "Whether the kernel's fast path is on. Reported only in host mode.";
         metrics.gauge("fast_path_on", help, &[], number(fast_path.off_reason.is_none()));
         let help = "Forwarded connections that are offloaded to the kernel's fast path.";
         metrics.gauge("fast_path_connections", help, &[], fast_path.connections as f64);
     }
+
     let stalls = member.counters.own_stalls as f64;
     let help = "Number of times the poll loop stalled for longer than the detection timeout.";
     metrics.add("counter", "own_stalls_total", help, &[], stalls);
@@ -265,40 +272,25 @@ fn role_of(state: &NodeState) -> String {
 
 fn peers(status: &Status, metrics: &mut Metrics) {
     let member = &status.member;
-    let peers = member.peers.iter().map(|peer| (&peer.name, &peer.failed_tests));
-    for (node, failed) in peers.chain([(&member.node, &member.failed_tests)]) {
-        for test in Test::ALL.map(Test::name) {
-            let (labels, help) = (
-                [("node", node.as_str()), ("test", test)],
-                "Whether the node fails the fitness test.",
-            );
-            metrics.gauge("unfit", help, &labels, number(failed.iter().any(|name| name == test)));
-        }
+    for peer in &member.peers {
+        fitness(&peer.name, &peer.failed_tests, metrics);
     }
+    fitness(&member.node, &member.failed_tests, metrics);
+
     if let Some(announcers) = &member.announcers {
         let help = "In routed mode, whether this node announces the VIPs to a router.";
         metrics.gauge("route_announced", help, &[], number(announcers.contains(&member.node)));
     }
-    let files = member.peers.iter().map(|peer| (&peer.name, peer.file, peer.reload_failed));
-    for (node, file, failed) in
-        files.chain([(&member.node, member.file, member.reload_error.is_some())])
-    {
-        let labels = [("node", node.as_str())];
-        let help =
-            "Whether the file that the node has loaded differs from the configuration in effect.";
-        metrics.gauge("file_differs", help, &labels, number(file != FileState::InEffect));
-        let help = "Whether the node's file is older than the configuration in effect.";
-        metrics.gauge("file_outdated", help, &labels, number(file == FileState::Outdated));
-        metrics.gauge(
-            "reload_failed",
-            "Whether the node's last reload failed.",
-            &labels,
-            number(failed),
-        );
+
+    for peer in &member.peers {
+        config_file(&peer.name, peer.file, peer.reload_failed, metrics);
     }
-    for peer in &status.member.peers {
+    config_file(&member.node, member.file, member.reload_error.is_some(), metrics);
+
+    for peer in &member.peers {
         let help = "Whether the peer is in the in-sync set.";
         metrics.gauge("peer_in_sync", help, &[("peer", &peer.name)], number(peer.in_sync));
+
         let paths =
             [("link", Some(peer.link)), ("link 2", peer.second_link), ("LAN", Some(peer.lan))];
         for (path, path_status) in paths {
@@ -312,6 +304,25 @@ fn peers(status: &Status, metrics: &mut Metrics) {
             }
         }
     }
+}
+
+fn fitness(node: &str, failed_tests: &[String], metrics: &mut Metrics) {
+    let help = "Whether the node fails the fitness test.";
+    for test in Test::ALL.map(Test::name) {
+        let fails = failed_tests.iter().any(|name| name == test);
+        metrics.gauge("unfit", help, &[("node", node), ("test", test)], number(fails));
+    }
+}
+
+fn config_file(node: &str, file: FileState, reload_failed: bool, metrics: &mut Metrics) {
+    let labels = [("node", node)];
+    let help =
+        "Whether the file that the node has loaded differs from the configuration in effect.";
+    metrics.gauge("file_differs", help, &labels, number(file != FileState::InEffect));
+    let help = "Whether the node's file is older than the configuration in effect.";
+    metrics.gauge("file_outdated", help, &labels, number(file == FileState::Outdated));
+    let help = "Whether the node's last reload failed.";
+    metrics.gauge("reload_failed", help, &labels, number(reload_failed));
 }
 
 fn register(status: &Status, metrics: &mut Metrics) {
@@ -376,27 +387,9 @@ fn pools(status: &Status, metrics: &mut Metrics) {
     for pool in &status.pools {
         metrics.counters("pool", &[("pool", &pool.name)], &pool.counters);
         if let Some(standby) = &pool.standby {
-            let labels = [("pool", &*pool.name)];
-            let help = "Number of client connections that have a standby backend.";
-            metrics.gauge("pool_protected_connections", help, &labels, standby.protected as f64);
-            let help = "Number of client connections that have only one backend, in a pool with a standby.";
-            metrics.gauge(
-                "pool_unprotected_connections",
-                help,
-                &labels,
-                standby.unprotected as f64,
-            );
-            for (cause, count) in &standby.causes {
-                let help = "Client connections that lost one of their two backends or started with only one.";
-                metrics.add(
-                    "counter",
-                    "pool_unprotected_total",
-                    help,
-                    &[labels[0], ("cause", cause)],
-                    *count as f64,
-                );
-            }
+            standby_protection(&pool.name, standby, metrics);
         }
+
         for backend in &pool.backends {
             let labels = [("pool", &*pool.name), ("backend", &backend.name)];
             if let Some(health) = &backend.health {
@@ -411,7 +404,8 @@ fn pools(status: &Status, metrics: &mut Metrics) {
             metrics.gauge("backend_weight", help, &labels, backend.weight.into());
             let help = "Number of client connections to the backend.";
             metrics.gauge("backend_connections", help, &labels, backend.connections as f64);
-            for (name, help, value) in [
+
+            let totals = [
                 ("opened", "Connections opened to the backend.", backend.opened),
                 (
                     "failed",
@@ -420,11 +414,26 @@ fn pools(status: &Status, metrics: &mut Metrics) {
                 ),
                 ("received_bytes", "Bytes sent from clients to the backend.", backend.bytes_to),
                 ("sent_bytes", "Bytes sent from the backend to clients.", backend.bytes_from),
-            ] {
+            ];
+            for (name, help, value) in totals {
                 let name = format!("backend_{name}_total");
                 metrics.add("counter", &name, help, &labels, value as f64);
             }
         }
+    }
+}
+
+fn standby_protection(pool: &str, standby: &StandbyStatus, metrics: &mut Metrics) {
+    let labels = [("pool", pool)];
+    let help = "Number of client connections that have a standby backend.";
+    metrics.gauge("pool_protected_connections", help, &labels, standby.protected as f64);
+    let help = "Number of client connections that have only one backend, in a pool with a standby.";
+    metrics.gauge("pool_unprotected_connections", help, &labels, standby.unprotected as f64);
+
+    let help = "Client connections that lost one of their two backends or started with only one.";
+    for (cause, count) in &standby.causes {
+        let labels = [("pool", pool), ("cause", cause)];
+        metrics.add("counter", "pool_unprotected_total", help, &labels, *count as f64);
     }
 }
 

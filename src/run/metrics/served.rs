@@ -63,6 +63,8 @@ fn replicated(status: &mut Status) -> Totals<'_> {
     totals(&mut status.workers, &mut status.services, &mut status.pools, &mut status.tls)
 }
 
+/// Collects the replicated counters of a node or a group. Names from the configuration are quoted,
+/// which keeps the keys unique.
 fn totals<'a>(
     workers: &'a mut [WorkerStatus],
     services: &'a mut [ServiceStatus],
@@ -71,18 +73,23 @@ fn totals<'a>(
 ) -> Totals<'a> {
     let mut all = Vec::new();
     for worker in workers {
-        let totals = worker.counters.iter_mut().filter(|(name, _)| name.starts_with("tcp_"));
-        all.extend(totals.map(|(name, total)| (format!("worker {} {name}", worker.index), total)));
+        for (name, total) in &mut worker.counters {
+            if name.starts_with("tcp_") {
+                all.push((format!("worker {} {name}", worker.index), total));
+            }
+        }
     }
+
     for service in services {
-        let totals = service.counters.iter_mut();
-        all.extend(
-            totals.map(|(name, total)| (format!("service {:?} {name}", service.name), total)),
-        );
+        for (name, total) in &mut service.counters {
+            all.push((format!("service {:?} {name}", service.name), total));
+        }
     }
+
     for pool in pools {
-        let totals = pool.counters.iter_mut();
-        all.extend(totals.map(|(name, total)| (format!("pool {:?} {name}", pool.name), total)));
+        for (name, total) in &mut pool.counters {
+            all.push((format!("pool {:?} {name}", pool.name), total));
+        }
         for backend in &mut pool.backends {
             let prefix = format!("backend {:?} {:?}", pool.name, backend.name);
             all.extend([
@@ -93,15 +100,16 @@ fn totals<'a>(
             ]);
         }
     }
+
     if let Some(tls) = tls {
         all.extend([
             ("tls handshakes".into(), &mut tls.handshakes),
             ("tls resumed".into(), &mut tls.resumed),
             ("tls key_updates".into(), &mut tls.key_updates),
         ]);
-        all.extend(
-            tls.failures.iter_mut().map(|(name, total)| (format!("tls failure {name}"), total)),
-        );
+        for (name, total) in &mut tls.failures {
+            all.push((format!("tls failure {name}"), total));
+        }
     }
     all
 }

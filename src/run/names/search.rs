@@ -19,36 +19,48 @@ pub async fn resolve(
     if let Some(response) = from_hosts(&resolver.hosts, bare, kind) {
         return Ok(response);
     }
-    let (candidates, other) =
-        (candidates(resolver, name), if kind == Rtype::A { Rtype::AAAA } else { Rtype::A });
-    let (mut failure, mut empty, mut searches) = (None, None, true);
+
+    let candidates = candidates(resolver, name);
+    let other_kind = if kind == Rtype::A { Rtype::AAAA } else { Rtype::A };
+    let mut first_failure = None;
+    let mut empty_response = None;
+    let mut uses_search_domains = true;
     for candidate in &candidates {
-        if !searches && candidate != bare {
+        let has_search_domain = candidate != bare;
+        if has_search_domain && !uses_search_domains {
             continue;
         }
+
+        let is_last = Some(candidate) == candidates.last();
         match query::lookup(resolver, candidate, kind).await {
             Ok(response) if !response.addresses.is_empty() => return Ok(response),
-            // Both IP versions must settle on the same domain.
-            Ok(response)
-                if response.code == Rcode::NOERROR && Some(candidate) != candidates.last() =>
-            {
-                if !query::lookup(resolver, candidate, other)
-                    .await
-                    .is_ok_and(|other| other.addresses.is_empty())
-                {
+            // Both IP versions must settle on the same domain, so the search passes an existing
+            // name only if it is known to have no address of the other version either.
+            Ok(response) if response.code == Rcode::NOERROR && !is_last => {
+                let other = query::lookup(resolver, candidate, other_kind).await;
+                let has_no_address = other.is_ok_and(|other| other.addresses.is_empty());
+                if !has_no_address {
                     return Ok(response);
                 }
             }
-            Ok(response) => empty = Some(response),
+            Ok(response) => empty_response = Some(response),
             // An outage must not move the backend to a host of the same name in a later domain.
             Err(error) if candidate == previous => return Err(error.message),
             Err(error) => {
-                searches &= error.is_server_failure || candidate == bare;
-                failure.get_or_insert(error.message);
+                // SERVFAIL may concern only this domain, so it does not end the search.
+                if has_search_domain && !error.is_server_failure {
+                    uses_search_domains = false;
+                }
+                first_failure.get_or_insert(error.message);
             }
         }
     }
-    empty.filter(|_| failure.is_none()).ok_or(failure.unwrap_or_default())
+
+    // A candidate whose lookup failed may have addresses, so a failure overrides an empty response.
+    match first_failure {
+        Some(message) => Err(message),
+        None => empty_response.ok_or_else(String::new),
+    }
 }
 
 /// Returns the names to query, in order.

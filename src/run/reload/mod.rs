@@ -193,35 +193,51 @@ impl ConfigStore {
             }
             report => Some(report?),
         };
-        // The file does not cover these services if it is outdated, refused or pending.
+
+        // The reload may have changed the configuration in effect, so it is queried again.
         let running = &self.get(node.progress(0)?.0.current).config;
-        for (name, tls) in &running.cluster.tls {
-            let is_in_file = newest.file.cluster.tls.get(name) == Some(tls);
-            if !(is_in_file && report.is_some()) {
-                let loaded = TlsServices::load_one(
-                    if is_in_file { &newest.file } else { running },
-                    name,
-                    &mut Vec::new(),
-                );
-                match loaded.and_then(|service| self.certificates.renew(service)) {
-                    Ok(renewed) => parts.renewed.extend(renewed),
-                    // A pending change may have retired the files.
-                    Err(_) if report.as_ref().is_some_and(|report| !report.outdated) => {}
-                    Err(error) if parts.failed.iter().any(|known| known.contains(&error)) => {}
-                    Err(error) => parts.failed.push(error),
-                }
-            }
-        }
+        self.renew_remaining_tls(running, &newest.file, report.as_ref(), parts);
         if !parts.renewed.is_empty() {
             info!(services = parts.renewed.join(","), "TLS files renewed");
         }
+
         self.store_history(node)?;
-        if self.history.has_failed()
-            && report.as_ref().is_some_and(|report| !report.changes.is_empty())
-        {
-            parts.failed.push(format!("cannot write {}, so an outdated file could undo this change after a power cut; repair the disk, and reload again", self.history.path().display()));
+        let has_changes = report.as_ref().is_some_and(|report| !report.changes.is_empty());
+        if self.history.has_failed() && has_changes {
+            parts.failed.push(format!(
+                "cannot write {}, so an outdated file could undo this change after a power cut; \
+                 repair the disk, and reload again",
+                self.history.path().display()
+            ));
         }
         Ok(report)
+    }
+
+    /// Renews the TLS files of the running services that `file` has not covered, because it is
+    /// outdated, refused or pending. `report` is `None` if it was refused.
+    fn renew_remaining_tls(
+        &self,
+        running: &NodeConfig,
+        file: &NodeConfig,
+        report: Option<&ReloadReport>,
+        parts: &mut ReloadParts,
+    ) {
+        for (name, tls) in &running.cluster.tls {
+            let is_in_file = file.cluster.tls.get(name) == Some(tls);
+            if is_in_file && report.is_some() {
+                continue;
+            }
+
+            let config = if is_in_file { file } else { running };
+            let loaded = TlsServices::load_one(config, name, &mut Vec::new());
+            match loaded.and_then(|service| self.certificates.renew(service)) {
+                Ok(renewed) => parts.renewed.extend(renewed),
+                // A pending change may have retired the files.
+                Err(_) if report.is_some_and(|report| !report.outdated) => {}
+                Err(error) if parts.failed.iter().any(|known| known.contains(&error)) => {}
+                Err(error) => parts.failed.push(error),
+            }
+        }
     }
 
     fn reload_file(

@@ -34,25 +34,14 @@ impl Sources {
         let resolved = self.resolve(0, &command)?;
         let command =
             BackendCommand { weight: Some(resolved.weight), elsewhere: Vec::new(), ..command };
-        let deadline = Instant::now() + RETRY_FOR;
-        let mut pending: Vec<usize> = (0..self.groups()).collect();
-        loop {
-            for group in std::mem::take(&mut pending) {
-                if !self.execute(group, &command)? && !self.send_to_primary(group, &command)? {
-                    pending.push(group);
-                }
-            }
-            if pending.is_empty() || Instant::now() >= deadline {
-                break;
-            }
-            thread::sleep(RETRY_EVERY);
-        }
-        if pending.len() == self.groups() {
+
+        let unreached = self.deliver_with_retries(&command)?;
+        if unreached.len() == self.groups() {
             let message = "cannot reach a primary that runs this release; run the command on the \
-                primary shown by 'holdfast \
-                 status'";
+                           primary shown by 'holdfast status'";
             return Err(RequestError::Conflict(message.into()));
         }
+
         let BackendCommand { pool, backend, reset, clear_stale, .. } = &command;
         info!(
             pool,
@@ -62,12 +51,35 @@ impl Sources {
             clear_stale,
             "backend command executed"
         );
+
         let members = self.members()?;
-        let missed = |group: usize| UnreachedGroup {
+        let with_primary = |group: usize| UnreachedGroup {
             group: group as u8,
             primary: members[group].primary.clone(),
         };
-        Ok(BackendCommand { elsewhere: pending.into_iter().map(missed).collect(), ..command })
+        let elsewhere = unreached.into_iter().map(with_primary).collect();
+        Ok(BackendCommand { elsewhere, ..command })
+    }
+
+    /// Executes a command in each group, here or on the group's primary. Returns the groups that it
+    /// has not reached within [`RETRY_FOR`].
+    fn deliver_with_retries(&self, command: &BackendCommand) -> Result<Vec<usize>, RequestError> {
+        let deadline = Instant::now() + RETRY_FOR;
+        let mut pending: Vec<usize> = (0..self.groups()).collect();
+        loop {
+            for group in std::mem::take(&mut pending) {
+                let is_done =
+                    self.execute(group, command)? || self.send_to_primary(group, command)?;
+                if !is_done {
+                    pending.push(group);
+                }
+            }
+
+            if pending.is_empty() || Instant::now() >= deadline {
+                return Ok(pending);
+            }
+            thread::sleep(RETRY_EVERY);
+        }
     }
 
     /// Executes commands from other nodes until all members have been dropped.
