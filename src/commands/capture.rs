@@ -38,10 +38,13 @@ pub fn capture(args: &CaptureArgs) -> anyhow::Result<ExitCode> {
             "standard output is a terminal; pipe it to a program, or specify a file with -w";
         return Err(Failure::usage(message).into());
     }
+
+    // A signal only ends the capture, so that the file stays valid and the summary is printed.
     let stop = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM] {
         flag::register(signal, Arc::clone(&stop)).context("cannot install the signal handler")?;
     }
+
     let request = CaptureRequest {
         filter,
         seconds: args.duration,
@@ -62,6 +65,8 @@ pub fn capture(args: &CaptureArgs) -> anyhow::Result<ExitCode> {
         written = file.write(chunk);
         written.is_ok() && !stop.load(Ordering::Relaxed)
     });
+
+    // If the capture failed before the output was opened, there is nothing to summarize.
     if file.out.is_none() {
         outcome.as_ref().map_err(failure)?;
     }
@@ -73,6 +78,7 @@ pub fn capture(args: &CaptureArgs) -> anyhow::Result<ExitCode> {
         started.elapsed().as_secs_f64(),
         text::count(lost)
     );
+
     // If the reader closed the pipe, `exit::report` treats this error as success.
     written.with_context(|| format!("cannot write {}", args.write.display()))?;
     outcome.context("the node aborted the capture; the file is valid up to that point")?;

@@ -16,6 +16,10 @@ use crate::{
 };
 
 const TABLE_ROWS: usize = 1000;
+const COLUMNS: [&str; 17] = [
+    "STATE", "RECV-Q", "SEND-Q", "LOCAL", "REMOTE", "SERVICE", "BACKEND", "IN", "OUT", "RTT",
+    "CWND", "RETRANS", "IDLE", "GROUP", "REPLAY", "STANDBY", "TLS",
+];
 
 /// Lists the connections that match the filter.
 ///
@@ -60,54 +64,12 @@ pub fn validate_filter(words: &[String]) -> Result<String, Failure> {
 }
 
 fn render(page: &ConnPage) -> String {
-    // Omit the columns that apply to none of the rows.
-    let relayed = page.rows.iter().any(|row| row.backend.is_some());
-    let forwarded = page.rows.iter().any(|row| row.forwarded);
-    let terminated = page.rows.is_empty() || page.rows.iter().any(|row| !row.forwarded);
-    let grouped = page.rows.iter().any(|row| row.group.is_some());
-    let replays = page.rows.iter().any(|row| row.stats.replay.is_some());
-    let columns = [
-        "STATE", "RECV-Q", "SEND-Q", "LOCAL", "REMOTE", "SERVICE", "BACKEND", "IN", "OUT", "RTT",
-        "CWND", "RETRANS", "IDLE", "GROUP", "REPLAY", "STANDBY", "TLS",
-    ];
-    let shown = |column: &&str| match *column {
-        "BACKEND" => relayed,
-        "GROUP" => grouped,
-        "REPLAY" => replays,
-        "STANDBY" => page.rows.iter().any(|row| row.stats.standby.is_some()),
-        "TLS" => page.rows.iter().any(|row| row.stats.tls.is_some()),
-        "IN" | "OUT" => forwarded,
-        "RECV-Q" | "SEND-Q" | "RTT" | "CWND" | "RETRANS" => terminated,
-        _ => true,
-    };
-    let mut table = Table::with_headings(&columns.into_iter().filter(shown).collect::<Vec<_>>());
+    let visible = COLUMNS.map(|column| applies_to_any(column, &page.rows));
+    let mut table = Table::with_headings(&only_visible(COLUMNS, &visible));
     for row in &page.rows {
-        let backend = row.backend.as_deref();
-        // A forwarded connection has a single state, and the node cannot see the endpoints' queues.
-        let leg = backend.filter(|_| !row.forwarded);
-        let known = |text: String| if row.forwarded { "-".into() } else { text };
-        let cells = [
-            both(row.state, leg.map(|leg| leg.state)),
-            known(both(row.stats.recv_queue, leg.map(|leg| leg.stats.recv_queue))),
-            known(both(row.stats.send_queue, leg.map(|leg| leg.stats.send_queue))),
-            row.local.to_string(),
-            remote(row),
-            text::printable(&row.service),
-            backend.map_or("-".into(), |backend| text::printable(&backend.name)),
-            text::bytes(row.stats.bytes_in),
-            text::bytes(row.stats.bytes_out),
-            rtt(row),
-            known(text::bytes(row.stats.cwnd)),
-            known(row.stats.retransmissions.to_string()),
-            row.stats.idle_us.map_or("-".into(), text::duration_us),
-            row.group.unwrap_or(0).to_string(),
-            replay(&row.stats),
-            row.stats.standby.as_ref().map_or("-".into(), standby),
-            row.stats.tls.as_deref().map_or("-".into(), tls),
-        ];
-        let named = columns.iter().zip(cells);
-        table.row(named.filter(|(column, _)| shown(column)).map(|(_, cell)| cell));
+        table.row(only_visible(cells(row), &visible));
     }
+
     let shown = page.rows.len() as u64;
     let more = page.matched.saturating_sub(shown);
     let suffix = if more > 0 {
@@ -116,6 +78,58 @@ fn render(page: &ConnPage) -> String {
         String::new()
     };
     format!("{}{shown} of {} connections{suffix}\n", table.render(0), page.total)
+}
+
+/// Returns whether a column applies to any of the rows. The table omits the other columns.
+fn applies_to_any(column: &str, rows: &[ConnRow]) -> bool {
+    match column {
+        "BACKEND" => rows.iter().any(|row| row.backend.is_some()),
+        "GROUP" => rows.iter().any(|row| row.group.is_some()),
+        "REPLAY" => rows.iter().any(|row| row.stats.replay.is_some()),
+        "STANDBY" => rows.iter().any(|row| row.stats.standby.is_some()),
+        "TLS" => rows.iter().any(|row| row.stats.tls.is_some()),
+        "IN" | "OUT" => rows.iter().any(|row| row.forwarded),
+        "RECV-Q" | "SEND-Q" | "RTT" | "CWND" | "RETRANS" => {
+            rows.is_empty() || rows.iter().any(|row| !row.forwarded)
+        }
+        _ => true,
+    }
+}
+
+fn only_visible<T>(cells: [T; COLUMNS.len()], visible: &[bool]) -> Vec<T> {
+    cells
+        .into_iter()
+        .zip(visible)
+        .filter_map(|(cell, is_visible)| is_visible.then_some(cell))
+        .collect()
+}
+
+/// Formats a connection, with one cell for each of [`COLUMNS`].
+fn cells(row: &ConnRow) -> [String; COLUMNS.len()] {
+    let backend = row.backend.as_deref();
+    // A forwarded connection has a single state, and the node cannot see the endpoints' queues.
+    let leg = backend.filter(|_| !row.forwarded);
+    let known = |text: String| if row.forwarded { "-".into() } else { text };
+
+    [
+        both(row.state, leg.map(|leg| leg.state)),
+        known(both(row.stats.recv_queue, leg.map(|leg| leg.stats.recv_queue))),
+        known(both(row.stats.send_queue, leg.map(|leg| leg.stats.send_queue))),
+        row.local.to_string(),
+        remote(row),
+        text::printable(&row.service),
+        backend.map_or("-".into(), |backend| text::printable(&backend.name)),
+        text::bytes(row.stats.bytes_in),
+        text::bytes(row.stats.bytes_out),
+        rtt(row),
+        known(text::bytes(row.stats.cwnd)),
+        known(row.stats.retransmissions.to_string()),
+        row.stats.idle_us.map_or("-".into(), text::duration_us),
+        row.group.unwrap_or(0).to_string(),
+        replay(&row.stats),
+        row.stats.standby.as_ref().map_or("-".into(), standby),
+        row.stats.tls.as_deref().map_or("-".into(), tls),
+    ]
 }
 
 /// Formats the client's address, followed by that of its proxy, if any.

@@ -8,7 +8,7 @@ use std::{
 };
 
 use admin::{AdminClient, AdminError, ApiError, ErrorCode, GroupStatus, RequestError, Status};
-use anyhow::{Context, bail};
+use anyhow::{Context, anyhow, bail};
 use controlplane::{
     Accepted, MemberStatus, NodeName, NodeState, Patience, RoleCommand, status::SwitchoverStatus,
 };
@@ -130,46 +130,60 @@ pub fn drain(args: &DrainArgs) -> anyhow::Result<ExitCode> {
 }
 
 /// Repeats the drain until the node holds no state, for as long as that can still happen.
+/// Sets `has_begun` once a drain command has had an effect, so that the caller can undo it.
 fn leave(client: &AdminClient, timeout: Duration, has_begun: &mut bool) -> anyhow::Result<()> {
-    let (started, mut patience, mut is_quiet) = (Instant::now(), Patience::default(), true);
+    let started = Instant::now();
+    let mut patience = Patience::default();
+    let mut has_explained = false;
+
     loop {
         let outcome = send_command(client, None, RoleCommand::Drain);
         *has_begun |= outcome.as_ref().is_ok_and(|accepted| *accepted != Accepted::NothingToDo);
         let status = client.status().map_err(|error| status::failure(&error))?;
-        let (member, waited) = (&status.member, started.elapsed());
-        let failure = member.switchover.as_ref().and_then(|last| last.failed.as_ref());
-        match (outcome, failure.filter(|_| member.state == NodeState::Primary)) {
-            (Ok(_), _) if member.drained && member.state == NodeState::Spare => return Ok(()),
-            (Ok(_), Some(reason)) if waited >= timeout => {
-                bail!("the node could not switch over to a peer: {reason}")
-            }
-            (Ok(_), _) if waited >= timeout => {
-                bail!(
-                    "timed out after {:.0} s waiting for the node to leave the pair",
-                    timeout.as_secs_f64()
-                )
-            }
-            (Ok(_), _) => thread::sleep(POLL_INTERVAL),
-            (Err(refusal), _) => {
+        let member = &status.member;
+        let waited = started.elapsed();
+
+        match outcome {
+            Ok(_) if member.drained && member.state == NodeState::Spare => return Ok(()),
+            Ok(_) if waited >= timeout => return Err(drain_timeout(member, timeout)),
+            Ok(_) => thread::sleep(POLL_INTERVAL),
+            Err(refusal) => {
                 let is_temporary =
                     |code| patience.should_retry(waited.as_micros() as u64, code, status.members());
                 if waited >= timeout || !code_of(&refusal).is_some_and(is_temporary) {
                     return Err(refusal);
                 }
-                if waited > QUIET_TIME
-                    && std::mem::take(&mut is_quiet)
-                    && io::stderr().is_terminal()
-                {
-                    let _closed =
-                        writeln!(io::stderr(), "waiting for a peer that can take over: {refusal}");
+
+                if waited > QUIET_TIME && !has_explained {
+                    has_explained = true;
+                    if io::stderr().is_terminal() {
+                        let _closed = writeln!(
+                            io::stderr(),
+                            "waiting for a peer that can take over: {refusal}"
+                        );
+                    }
                 }
                 thread::sleep(RETRY_INTERVAL);
             }
         }
+
+        // An older node ends the drain after a failed switchover, which may have paused client
+        // traffic and so must not be repeated at once.
         if *has_begun && client.status().is_ok_and(|status| !status.member.drained) {
             thread::sleep(FAILURE_BACKOFF);
         }
     }
+}
+
+/// Explains why a drain that the node accepted has not completed in time.
+fn drain_timeout(member: &MemberStatus, timeout: Duration) -> anyhow::Error {
+    let failure = member.switchover.as_ref().and_then(|last| last.failed.as_ref());
+    if let Some(reason) = failure
+        && member.state == NodeState::Primary
+    {
+        return anyhow!("the node could not switch over to a peer: {reason}");
+    }
+    anyhow!("timed out after {:.0} s waiting for the node to leave the pair", timeout.as_secs_f64())
 }
 
 /// Gives the peers time to learn that this node has left. In a pair, only its heartbeats make the successor serve the

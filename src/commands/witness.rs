@@ -13,7 +13,7 @@ use std::{
 use admin::AdminSocket;
 use anyhow::{Context, bail};
 use config::witness::{self, WitnessConfig};
-use quorum::thread::Prepared;
+use quorum::thread::{Addresses, Prepared};
 use rustix::process::{Pid, Signal, kill_process};
 use tracing::{info, warn};
 
@@ -21,7 +21,7 @@ use crate::{
     cli::WitnessArgs,
     exit::Failure,
     output::warnings,
-    run::{ReloadParts, Signals, incarnation, install_log, register, supervisor},
+    run::{Logging, ReloadParts, Signals, incarnation, install_log, register, supervisor},
 };
 
 /// Interval between checks for a reload request, and for whether the voter thread has exited.
@@ -37,10 +37,13 @@ pub fn witness(args: &WitnessArgs) -> anyhow::Result<ExitCode> {
     let mut signals = Signals::catch()?;
     let log = install_log(&config.log, args.log_level.as_deref())?;
     warnings::log(&ignored);
+
     let cluster = (config.cluster.as_str(), &config.secret);
     let setup = register::setup(&config.raft, cluster, incarnation()?.0, args.init)?;
     let voter = Prepared::new(setup)?;
-    let (addresses, voter) = (voter.addresses(), voter.start(Vec::new())?);
+    let addresses = voter.addresses();
+    let voter = voter.start(Vec::new())?;
+
     let (_directory, path) = socket_path(&config)?;
     let socket = AdminSocket::bind(&path)?;
     let requests = socket.listener()?;
@@ -52,42 +55,50 @@ pub fn witness(args: &WitnessArgs) -> anyhow::Result<ExitCode> {
         "witness started"
     );
     supervisor::ready();
-    let reload =
-        || {
-            let mut parts = ReloadParts::default();
-            match witness::load(&args.config, &mut parts.warnings) {
-                Ok(new) => {
-                    log.change_level(&new.log, &mut parts);
-                    let others = register::other_voters(&new.raft);
-                    if addresses.send_replace(others.clone()) != others {
-                        parts
-                            .applied
-                            .push("the new addresses of the other voters are now in effect".into());
-                    }
-                    let fixed = config.keys_that_need_a_restart(&new);
-                    parts.failed.extend(fixed.map(|key| {
-                        format!("cannot change {key} by a reload; restart the witness")
-                    }));
-                }
-                Err(error) => {
-                    parts.failed.push(format!("cannot reload: invalid configuration: {error}"))
-                }
-            }
-            warnings::log(&parts.failed);
-            warnings::log(&parts.warnings);
-            parts
-        };
+
+    let reload = || apply_file(&args.config, &config, &log, &addresses);
     while !voter.has_ended() && !signals.poll_exit(POLL_INTERVAL, || drop(reload())) {
         // Connecting is the whole request.
-        if let Ok((client, _)) = requests.accept() {
-            let _gone = client
-                .set_write_timeout(Some(POLL_INTERVAL))
-                .map(|()| serde_json::to_writer(&client, &reload()));
+        if let Ok((client, _)) = requests.accept()
+            && client.set_write_timeout(Some(POLL_INTERVAL)).is_ok()
+        {
+            let _gone = serde_json::to_writer(&client, &reload());
         }
     }
+
     voter.end()?;
     info!("witness stopped");
     Ok(ExitCode::SUCCESS)
+}
+
+/// Rereads the file, and applies the log level and the addresses of the other voters.
+fn apply_file(
+    file: &Path,
+    running: &WitnessConfig,
+    log: &Logging,
+    addresses: &Addresses,
+) -> ReloadParts {
+    let mut parts = ReloadParts::default();
+    match witness::load(file, &mut parts.warnings) {
+        Ok(new) => {
+            log.change_level(&new.log, &mut parts);
+
+            let others = register::other_voters(&new.raft);
+            if addresses.send_replace(others.clone()) != others {
+                let message = "the new addresses of the other voters are now in effect";
+                parts.applied.push(message.into());
+            }
+
+            for key in running.keys_that_need_a_restart(&new) {
+                parts.failed.push(format!("cannot change {key} by a reload; restart the witness"));
+            }
+        }
+        Err(error) => parts.failed.push(format!("cannot reload: invalid configuration: {error}")),
+    }
+
+    warnings::log(&parts.failed);
+    warnings::log(&parts.warnings);
+    parts
 }
 
 /// Returns the path of the socket in the witness's directory, which is valid while the returned file is open. The

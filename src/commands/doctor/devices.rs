@@ -182,17 +182,22 @@ fn binding(
         Some(driver) => format!("is bound to {driver}"),
         None => "has no driver".to_owned(),
     };
-    let own: Vec<String> = machine::ports(config)
+
+    // The devices of an IOMMU group can only be bound together. That is no obstacle if they are all
+    // ports of this node.
+    let node_ports: Vec<String> = machine::ports(config)
         .filter_map(|port| Some(Nic::find(port.device, port.profile, system)?.address))
         .collect();
     let siblings: Vec<String> =
-        nic.iommu_siblings().into_iter().filter(|other| !own.contains(other)).collect();
+        nic.iommu_siblings().into_iter().filter(|other| !node_ports.contains(other)).collect();
+
     // `--fix` has already reported its own failures.
     let is_reported =
         |finding: &super::Finding| finding.area == area && finding.severity == Severity::Error;
     if report.findings.iter().any(is_reported) {
         return;
     }
+
     if let Some(refusal) = nic.used_by_host() {
         report.error(area, refusal.message, refusal.fix);
     } else if !siblings.is_empty() {

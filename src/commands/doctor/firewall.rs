@@ -81,54 +81,78 @@ impl Need {
             }
         }
     }
+
+    /// Returns the options of an iptables rule that matches this traffic.
+    fn iptables_match(&self) -> String {
+        match self {
+            Need::FromDevice(name) => format!("-i {name}"),
+            Need::ToDevice(name) => format!("-o {name}"),
+            Need::ToVip(vip) => format!("-d {vip}"),
+            Need::From(other, protocol, port) => format!("-s {other} -p {protocol} --dport {port}"),
+            Need::To(other, protocol, port) => format!("-d {other} -p {protocol} --dport {port}"),
+        }
+    }
+
+    /// Returns the expression of an nftables rule that matches this traffic.
+    fn nft_match(&self) -> String {
+        let ip = if self.is_ipv6() { "ip6" } else { "ip" };
+        match self {
+            Need::FromDevice(name) => format!("iifname {name}"),
+            Need::ToDevice(name) => format!("oifname {name}"),
+            Need::ToVip(vip) => format!("{ip} daddr {vip}"),
+            Need::From(other, protocol, port) => {
+                format!("{ip} saddr {other} {protocol} dport {port}")
+            }
+            Need::To(other, protocol, port) => {
+                format!("{ip} daddr {other} {protocol} dport {port}")
+            }
+        }
+    }
+
+    /// Returns the options with which `firewall-cmd` accepts this traffic, if it gets its own rule.
+    fn firewalld_options(&self, zone: Option<&str>) -> Option<String> {
+        let family = if self.is_ipv6() { "ipv6" } else { "ipv4" };
+        let rich_rule = |rule| format!("--add-rich-rule 'rule family={family} {rule} accept'");
+        match self {
+            Need::FromDevice(name) => Some(format!("--zone trusted --add-interface {name}")),
+            Need::ToVip(vip) => {
+                let rule = rich_rule(format!("destination address={vip}"));
+                Some(format!("--policy holdfast {rule}"))
+            }
+            Need::From(other, protocol, port) => {
+                let source = format!("source address={other} port port={port} protocol={protocol}");
+                let rule = rich_rule(source);
+                match zone {
+                    Some(zone) => Some(format!("--zone {} {rule}", shell_word(zone))),
+                    None => Some(rule),
+                }
+            }
+            Need::ToDevice(_) | Need::To(..) => None,
+        }
+    }
+
+    fn is_ipv6(&self) -> bool {
+        self.address().is_some_and(|address| address.is_ipv6())
+    }
 }
 
 impl Chain {
     /// Returns the command that makes the chain accept the traffic, unless it seems to do so already.
     fn command(&self, need: &Need) -> Option<String> {
-        let is_ipv4 = need.address().map(|it| it.is_ipv4());
-        if self.is_ipv4.zip(is_ipv4).is_some_and(|(own, needed)| own != needed)
-            || self.rules.lines().any(|rule| need.is_met_by(rule))
-        {
+        let sees_traffic = match (self.is_ipv4, need.address()) {
+            (Some(is_ipv4), Some(address)) => is_ipv4 == address.is_ipv4(),
+            _ => true,
+        };
+        if !sees_traffic || self.rules.lines().any(|rule| need.is_met_by(rule)) {
             return None;
         }
-        let (ip, family) = if is_ipv4 == Some(false) { ("ip6", "ipv6") } else { ("ip", "ipv4") };
-        let rich = |rule| format!("--add-rich-rule 'rule family={family} {rule} accept'");
-        let zone = match &self.tool {
-            Tool::Firewalld(Some(zone)) => format!("--zone {} ", shell_word(zone)),
-            _ => String::new(),
-        };
-        let (iptables, nft, firewalld) = match need {
-            Need::FromDevice(name) => (
-                format!("-i {name}"),
-                format!("iifname {name}"),
-                Some(format!("--zone trusted --add-interface {name}")),
-            ),
-            Need::ToDevice(name) => (format!("-o {name}"), format!("oifname {name}"), None),
-            Need::ToVip(vip) => (
-                format!("-d {vip}"),
-                format!("{ip} daddr {vip}"),
-                Some("--policy holdfast ".to_owned() + &rich(format!("destination address={vip}"))),
-            ),
-            Need::From(other, protocol, port) => (
-                format!("-s {other} -p {protocol} --dport {port}"),
-                format!("{ip} saddr {other} {protocol} dport {port}"),
-                Some(
-                    zone + &rich(format!(
-                        "source address={other} port port={port} protocol={protocol}"
-                    )),
-                ),
-            ),
-            Need::To(other, protocol, port) => (
-                format!("-d {other} -p {protocol} --dport {port}"),
-                format!("{ip} daddr {other} {protocol} dport {port}"),
-                None,
-            ),
-        };
+
         Some(match &self.tool {
-            Tool::Iptables(insert) => format!("{insert} {iptables} -j ACCEPT"),
-            Tool::Nft(insert) => format!("{insert} {nft} accept"),
-            Tool::Firewalld(_) => format!("firewall-cmd --permanent {}", firewalld?),
+            Tool::Iptables(insert) => format!("{insert} {} -j ACCEPT", need.iptables_match()),
+            Tool::Nft(insert) => format!("{insert} {} accept", need.nft_match()),
+            Tool::Firewalld(zone) => {
+                format!("firewall-cmd --permanent {}", need.firewalld_options(zone.as_deref())?)
+            }
         })
     }
 }
@@ -195,64 +219,102 @@ fn is_of_other_zone(chain: &str, zone: &str) -> bool {
     !part.is_some_and(|part| ["", "_pre", "_log", "_deny", "_allow", "_post"].contains(&part))
 }
 
-/// `interface` is the one on which the peers' packets arrive.
+/// Returns the base chains that can drop packets. The peers' packets arrive on `interface`.
 fn chains(system: &System, interface: Option<&str>) -> Vec<Chain> {
-    let query =
-        |arguments: &[&str]| Some(system.run("firewall-cmd", arguments).ok()?.trim().to_owned());
-    let zone = interface.and_then(|name| query(&["--get-zone-of-interface", name]));
-    let effective = zone.clone().or_else(|| interface.and_then(|_| query(&["--get-default-zone"])));
+    let zone = interface.map(|name| Zone::of(name, system)).unwrap_or_default();
+    let mut chains = iptables_chains(system);
+    let has_iptables = !chains.is_empty();
+    chains.extend(nft_chains(system, &zone, has_iptables));
+
+    chains.retain(|chain| BLOCKING_VERDICTS.iter().any(|verdict| mentions(&chain.rules, verdict)));
+    chains
+}
+
+/// The firewalld zone of an interface.
+#[derive(Default)]
+struct Zone {
+    assigned: Option<String>,
+    /// The assigned zone, or else the default zone.
+    effective: Option<String>,
+}
+
+impl Zone {
+    fn of(interface: &str, system: &System) -> Zone {
+        let query = |arguments: &[&str]| {
+            Some(system.run("firewall-cmd", arguments).ok()?.trim().to_owned())
+        };
+        let assigned = query(&["--get-zone-of-interface", interface]);
+        let effective = assigned.clone().or_else(|| query(&["--get-default-zone"]));
+        Zone { assigned, effective }
+    }
+
+    /// Returns whether the rules of `chain` can apply to the interface.
+    fn uses(&self, chain: &str) -> bool {
+        self.effective.as_ref().is_none_or(|zone| !is_of_other_zone(chain, zone))
+    }
+}
+
+fn iptables_chains(system: &System) -> Vec<Chain> {
     let mut chains = Vec::new();
     for (tool, is_ipv4) in [("iptables", Some(true)), ("ip6tables", Some(false))] {
         let Ok(listing) = system.run(tool, &["-S"]) else { continue };
+        // The second word of a line names its chain, as in `-A INPUT -j DROP`.
         let rules: Vec<_> = listing
             .lines()
             .filter_map(|line| Some((line.split(' ').nth(1)?, line.into())))
             .collect();
-        chains.extend(HOOKS.map(|hook| {
+
+        for hook in HOOKS {
             let name = hook.to_uppercase();
-            Chain {
+            chains.push(Chain {
                 hook,
                 tool: Tool::Iptables(format!("{tool} -I {name}")),
                 is_ipv4,
                 rules: reachable(&name, rules.clone()),
-            }
-        }));
+            });
+        }
     }
-    let has_iptables = !chains.is_empty();
+    chains
+}
+
+fn nft_chains(system: &System, zone: &Zone, has_iptables: bool) -> Vec<Chain> {
     let listing: Value =
         netdev::query(system, None, &["nft", "-j", "-t", "list", "ruleset"]).unwrap_or_default();
     let items = |kind| {
         listing["nftables"].as_array().into_iter().flatten().filter_map(move |item| item.get(kind))
     };
+
+    let mut chains = Vec::new();
     for chain in items("chain") {
         let [family, table, name] =
             ["family", "table", "name"].map(|key| chain[key].as_str().unwrap_or_default());
         let Some(hook) = HOOKS.into_iter().find(|hook| chain["hook"] == *hook) else { continue };
+        // nft also lists the chains of iptables-nft, which have been collected already.
         let is_of_iptables = has_iptables && family != "inet" && name == hook.to_uppercase();
         if is_of_iptables || table == "holdfast" || !["ip", "ip6", "inet"].contains(&family) {
             continue;
         }
-        let rules = items("rule").filter(|rule| rule["family"] == family && rule["table"] == table);
-        let rules =
-            rules.filter_map(|rule| Some((rule["chain"].as_str()?, rule["expr"].to_string())));
-        let applies = |(chain, _): &(&str, _)| {
-            effective.as_ref().is_none_or(|zone| !is_of_other_zone(chain, zone))
+
+        let rules = items("rule")
+            .filter(|rule| rule["family"] == family && rule["table"] == table)
+            .filter_map(|rule| Some((rule["chain"].as_str()?, rule["expr"].to_string())))
+            .filter(|(owner, _)| zone.uses(owner))
+            .collect();
+        let tool = match table {
+            "firewalld" => Tool::Firewalld(zone.assigned.clone()),
+            _ => Tool::Nft(format!(
+                "nft insert rule {family} {} {}",
+                shell_word(table),
+                shell_word(name)
+            )),
         };
         chains.push(Chain {
             hook,
-            tool: match table {
-                "firewalld" => Tool::Firewalld(zone.clone()),
-                _ => Tool::Nft(format!(
-                    "nft insert rule {family} {} {}",
-                    shell_word(table),
-                    shell_word(name)
-                )),
-            },
+            tool,
             is_ipv4: (family != "inet").then_some(family == "ip"),
-            rules: reachable(name, rules.filter(applies).collect()) + &chain["policy"].to_string(),
+            rules: reachable(name, rules) + &chain["policy"].to_string(),
         });
     }
-    chains.retain(|chain| BLOCKING_VERDICTS.iter().any(|verdict| mentions(&chain.rules, verdict)));
     chains
 }
 
@@ -305,44 +367,48 @@ pub fn needed_rules(
     }
 }
 
+/// Returns the traffic that the firewall must accept, each with the hook that filters it.
 fn needs(
     config: &NodeConfig,
     host: &Host,
     is_local: impl Fn(IpAddr) -> bool,
 ) -> BTreeSet<(&'static str, Need)> {
-    let (cluster, lan) = (&config.cluster, &config.node.lan);
-    let mut needs = BTreeSet::from(
-        [Need::FromDevice, Need::ToDevice].map(|need| ("forward", need(lan.device.clone()))),
-    );
+    let cluster = &config.cluster;
+    let lan = &config.node.lan;
+
+    // The host forwards the service traffic to and from the node's device.
+    let mut needs = BTreeSet::new();
+    needs.insert(("forward", Need::FromDevice(lan.device.clone())));
+    needs.insert(("forward", Need::ToDevice(lan.device.clone())));
     needs.extend(cluster.vips.iter().map(|vip| ("forward", Need::ToVip(vip.address))));
-    let mut exchange = |other, own_port, their_port| {
-        needs.extend([
-            ("input", Need::From(other, "udp", own_port)),
-            ("output", Need::To(other, "udp", their_port)),
-        ])
+
+    // Heartbeats use the control port, and the link's tunnel uses the next one.
+    let mut allow_udp = |other, own_port, their_port| {
+        needs.insert(("input", Need::From(other, "udp", own_port)));
+        needs.insert(("output", Need::To(other, "udp", their_port)));
     };
     for port in [cluster.control_port, cluster.control_port + 1] {
-        host.peers.iter().for_each(|peer| exchange(*peer, port, port));
+        for peer in &host.peers {
+            allow_udp(*peer, port, port);
+        }
     }
     if let Register::Raft(raft) = &config.register {
-        raft.others
-            .iter()
-            .for_each(|(_, other)| exchange(other.ip(), raft.address.port(), other.port()));
+        for (_, voter) in &raft.others {
+            allow_udp(voter.ip(), raft.address.port(), voter.port());
+        }
     }
-    for (address, port) in
-        backend_ports(cluster).into_iter().filter(|(address, _)| is_local(*address))
-    {
-        let sources = cluster
-            .vips
-            .iter()
-            .chain(&lan.addresses)
-            .map(|it| it.address)
-            .chain(host.peers.iter().copied());
-        needs.extend(
-            sources
-                .filter(|it| it.is_ipv4() == address.is_ipv4())
-                .map(|source| ("input", Need::From(source, "tcp", port))),
-        );
+
+    // Connections and health checks reach a backend on this host through the input hook.
+    for (backend, port) in backend_ports(cluster) {
+        if !is_local(backend) {
+            continue;
+        }
+        let node_addresses = cluster.vips.iter().chain(&lan.addresses).map(|cidr| cidr.address);
+        for source in node_addresses.chain(host.peers.iter().copied()) {
+            if source.is_ipv4() == backend.is_ipv4() {
+                needs.insert(("input", Need::From(source, "tcp", port)));
+            }
+        }
     }
     needs
 }

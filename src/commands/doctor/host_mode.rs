@@ -1,5 +1,7 @@
 //! Checks the host's network for a node in host mode.
 
+use std::net::IpAddr;
+
 use config::{Host, NodeConfig};
 use host::Topology;
 
@@ -17,28 +19,58 @@ pub fn network(config: &NodeConfig, host: &Host, system: &System, report: &mut R
             "choose one from: ip address show",
         );
     }
-    for vip in config.cluster.vips.iter().map(|vip| vip.address) {
-        if let Some(owner) = topology.owner_of(vip) {
-            let message = format!(
-                "the VIP {vip} is assigned to {}, so its traffic would not reach the node",
-                owner.name
-            );
-            report.error(
-                AREA,
-                message,
-                "remove it from the host's network configuration, or stop keepalived",
-            );
-        } else if let Some(interface) = topology.facing(vip) {
-            report.ok(AREA, format!("the VIP {vip} is announced on {}", interface.name));
-        } else {
-            report.note(
-                AREA,
-                format!(
-                    "the VIP {vip} is in no local subnet, so BGP or node.claim must route it here"
-                ),
-            );
-        }
+
+    let vips = Vec::from_iter(config.cluster.vips.iter().map(|vip| vip.address));
+    for vip in &vips {
+        check_vip(*vip, &topology, report);
     }
+    check_mtu(config, host, &topology, system, report);
+
+    let needs_gateway = !config.register.prevents_split_brain();
+    if needs_gateway && topology.gateways(&vips, host.address).is_empty() {
+        let message = "without a gateway on the VIP's network, a node detects its isolation only \
+                       if it loses its carrier";
+        report.warn(AREA, message, "add a witness");
+    }
+
+    if let Err(error) = system.run("nft", &["list", "tables"]) {
+        report.error(AREA, error, "install the package nftables, and run this command as root");
+        return;
+    }
+    let interface_of = |address| Some(topology.owner_of(address)?.name.clone());
+    firewall::needed_rules(config, host, interface_of, system, report);
+}
+
+/// Reports how the traffic of a VIP reaches the node.
+fn check_vip(vip: IpAddr, topology: &Topology, report: &mut Report) {
+    if let Some(owner) = topology.owner_of(vip) {
+        let message = format!(
+            "the VIP {vip} is assigned to {}, so its traffic would not reach the node",
+            owner.name
+        );
+        report.error(
+            AREA,
+            message,
+            "remove it from the host's network configuration, or stop keepalived",
+        );
+    } else if let Some(interface) = topology.facing(vip) {
+        report.ok(AREA, format!("the VIP {vip} is announced on {}", interface.name));
+    } else {
+        report.note(
+            AREA,
+            format!("the VIP {vip} is in no local subnet, so BGP or node.claim must route it here"),
+        );
+    }
+}
+
+/// Checks that `cluster.mtu` fits the interfaces of the VIPs and of the node's own address.
+fn check_mtu(
+    config: &NodeConfig,
+    host: &Host,
+    topology: &Topology,
+    system: &System,
+    report: &mut Report,
+) {
     let interfaces = config
         .cluster
         .vips
@@ -46,31 +78,19 @@ pub fn network(config: &NodeConfig, host: &Host, system: &System, report: &mut R
         .filter_map(|vip| topology.facing(vip.address))
         .chain(topology.owner_of(host.address));
     let smallest = interfaces
-        .filter_map(|it| Some((netdev::link(system, None, &it.name).ok()?.mtu, &it.name)))
+        .filter_map(|interface| {
+            let link = netdev::link(system, None, &interface.name).ok()?;
+            Some((link.mtu, &interface.name))
+        })
         .min();
-    if let Some((mtu, name)) = smallest.filter(|(mtu, _)| *mtu < config.cluster.mtu.into()) {
+
+    if let Some((mtu, name)) = smallest
+        && mtu < config.cluster.mtu.into()
+    {
         report.warn(
             AREA,
             format!("cluster.mtu exceeds the MTU of {name}"),
             format!("set mtu = {mtu} in [cluster] on all nodes"),
         );
-    }
-    let vips = Vec::from_iter(config.cluster.vips.iter().map(|vip| vip.address));
-    if !config.register.prevents_split_brain() && topology.gateways(&vips, host.address).is_empty()
-    {
-        let message = "without a gateway on the VIP's network, a node detects its isolation only if it loses its carrier";
-        report.warn(AREA, message, "add a witness");
-    }
-    match system.run("nft", &["list", "tables"]) {
-        Ok(_) => firewall::needed_rules(
-            config,
-            host,
-            |address| Some(topology.owner_of(address)?.name.clone()),
-            system,
-            report,
-        ),
-        Err(error) => {
-            report.error(AREA, error, "install the package nftables, and run this command as root")
-        }
     }
 }

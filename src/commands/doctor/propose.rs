@@ -172,22 +172,25 @@ fn toml(lan: &Port, link: &Port, system: &System) -> String {
         online.len() > 1 && lan.supports_dpdk(link, system) && link.supports_dpdk(lan, system);
     let (profile, lan_device, lan_interface) = lan.settings(use_dpdk);
     let (link_profile, link_device, link_interface) = link.settings(use_dpdk);
-    let quoted = |text: &str| toml::Value::from(text).to_string();
-    let alternative = |name: Option<&str>| {
-        name.map_or(String::new(), |name| format!("with {WITHOUT_DPDK}: {}", quoted(name)))
-    };
-    let kernel = match use_dpdk {
-        true => "or \"af_packet\": slower, but shares the ports with the kernel",
-        false => "",
-    };
+
+    // These values stay empty where they do not apply, which omits their rows.
     let link_override = if link_profile == profile { "" } else { link_profile };
     let in_cloud = lan.interface.as_ref().is_some_and(|name| is_cloud_nic(name, system))
         || lan.nic.as_ref().is_some_and(|(_, profile)| !profile.device.flooded);
     let claim = if in_cloud { "[\"/usr/local/sbin/claim\"]" } else { "" };
+
+    let quoted = |text: &str| toml::Value::from(text).to_string();
+    let alternative = |name: Option<&str>| {
+        name.map_or(String::new(), |name| format!("with {WITHOUT_DPDK}: {}", quoted(name)))
+    };
+    let profile_comment = match use_dpdk {
+        true => "or \"af_packet\": slower, but shares the ports with the kernel",
+        false => "",
+    };
     let rows = [
         ("[node]", String::new(), ""),
         ("name", quoted("left"), "\"right\" on the other machine"),
-        ("profile", quoted(profile), kernel),
+        ("profile", quoted(profile), profile_comment),
         ("cores", format!("[{}]", core(lan, &online, system)), ""),
         (
             "claim",
@@ -203,13 +206,25 @@ fn toml(lan: &Port, link: &Port, system: &System) -> String {
         ("device", quoted(link_device), &alternative(link_interface)),
         ("address", quoted("10.78.0.1/24"), "10.78.0.2/24 on the other machine"),
     ];
-    let line = |(key, value, comment): &(&str, String, &str)| {
+    render_rows(&rows)
+}
+
+/// Renders rows of a key or table header, a value and a comment. Keys without a value are omitted.
+fn render_rows(rows: &[(&str, String, &str)]) -> String {
+    let mut text = String::new();
+    for (key, value, comment) in rows {
+        let is_table = key.ends_with(']');
+        let is_set = !value.is_empty() && value != "\"\"";
+        if !is_table && !is_set {
+            continue;
+        }
+
         let line = if value.is_empty() { (*key).to_owned() } else { format!("{key} = {value}") };
-        if comment.is_empty() { line + "\n" } else { format!("{line:<48} # {comment}\n") }
-    };
-    let is_table = |key: &str| key.ends_with(']');
-    let is_set = |value: &str| !["", "\"\""].contains(&value);
-    rows.iter().filter(|(key, value, _)| is_table(key) || is_set(value)).map(line).collect()
+        let line = if comment.is_empty() { line } else { format!("{line:<48} # {comment}") };
+        text.push_str(&line);
+        text.push('\n');
+    }
+    text
 }
 
 /// Picks an isolated core, or otherwise the last one, preferring the NIC's NUMA node.

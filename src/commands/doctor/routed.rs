@@ -15,17 +15,18 @@ pub fn check(config: &NodeConfig, host: &Host, system: &System, report: &mut Rep
     if config.cluster.ingress != IngressSettings::Routed {
         return;
     }
-    let (topology, vips) = (
-        Topology::read().unwrap_or_default(),
-        Vec::from_iter(config.cluster.vips.iter().map(|vip| vip.address)),
-    );
+
+    let topology = Topology::read().unwrap_or_default();
+    let vips = Vec::from_iter(config.cluster.vips.iter().map(|vip| vip.address));
     for vip in vips.iter().filter(|vip| topology.facing(**vip).is_some()) {
         report.note(
             AREA,
             format!("the VIP {vip} is in a local subnet, whose hosts send only to the primary"),
         );
     }
+
     if let Some(interface) = topology.owner_of(host.address) {
+        // The kernel applies the higher of the two settings, and 1 means strict.
         let mode = |name: &str| system.number(&format!("/proc/sys/net/ipv4/conf/{name}/rp_filter"));
         if mode("all").max(mode(&interface.name)) == Some(1) {
             report.warn(
@@ -35,6 +36,8 @@ pub fn check(config: &NodeConfig, host: &Host, system: &System, report: &mut Rep
             );
         }
     }
+
+    // BIRD has a route to export only while the node announces one.
     let status = AdminClient::new(&config.admin_socket).status().ok();
     let announces = status
         .and_then(|status| status.member.announcers)
@@ -56,11 +59,7 @@ pub fn check(config: &NodeConfig, host: &Host, system: &System, report: &mut Rep
 
 /// Checks BIRD's sessions, and that it exports each of `vips`.
 fn bird(vips: &[IpAddr], system: &System, report: &mut Report) -> Result<(), String> {
-    // birdc waits forever for a daemon that has stalled.
-    let show = |arguments: &[&str]| {
-        system.run("timeout", &[&["-vk1", "5", "birdc", "-r", "show"], arguments].concat())
-    };
-    let protocols = show(&["protocols"])?;
+    let protocols = birdc_show(&["protocols"], system)?;
     let mut sessions = Vec::new();
     for row in rows(&protocols) {
         match row[..] {
@@ -79,36 +78,61 @@ fn bird(vips: &[IpAddr], system: &System, report: &mut Report) -> Result<(), Str
         report.warn(AREA, "BIRD has no session with a router", "configure one as in scale-out.md");
         return Ok(());
     }
-    let bfd = show(&["bfd", "sessions"]).unwrap_or_default();
-    let states = Vec::from_iter(
-        rows(&bfd).filter_map(|row| row.first()?.parse::<IpAddr>().ok().and(row.get(2).copied())),
-    );
-    match !states.is_empty() && states.iter().all(|state| *state == "Up") {
-        true => report.ok(AREA, "BFD is up"),
-        false => report.warn(
+
+    check_bfd(system, report);
+    for vip in vips {
+        check_export(*vip, &sessions, system, report);
+    }
+    Ok(())
+}
+
+fn check_bfd(system: &System, report: &mut Report) {
+    let table = birdc_show(&["bfd", "sessions"], system).unwrap_or_default();
+    let mut states = Vec::new();
+    for row in rows(&table) {
+        // Unlike a heading, a session's row starts with an address.
+        if let [neighbor, _interface, state, ..] = row[..]
+            && neighbor.parse::<IpAddr>().is_ok()
+        {
+            states.push(state);
+        }
+    }
+
+    if !states.is_empty() && states.iter().all(|state| *state == "Up") {
+        report.ok(AREA, "BFD is up");
+    } else {
+        report.warn(
             AREA,
             "BFD is not up, so a router keeps sending to a dead node for the whole hold time",
             "set `bfd on` for each session at both ends, and open UDP port 3784",
-        ),
+        );
     }
-    for vip in vips {
-        let prefix = format!("{vip}/{}", if vip.is_ipv4() { 32 } else { 128 });
-        let exports = |session: &&&str| {
-            let routes =
-                show(&["route", &prefix, "export", &format!("'{session}'")]).unwrap_or_default();
-            // A static route would outlive the node.
-            routes.contains(&prefix) && routes.contains("dev holdfast")
-        };
-        match sessions.iter().find(exports) {
-            Some(session) => report.ok(AREA, format!("BIRD exports {prefix} to {session}")),
-            None => report.warn(
-                AREA,
-                format!("BIRD does not export this node's route to {prefix}"),
-                "set `learn` in the kernel protocol, check the filters, and remove any other route to the VIP from BIRD",
-            ),
+}
+
+/// Checks that at least one of `sessions` exports this node's route to `vip`.
+fn check_export(vip: IpAddr, sessions: &[&str], system: &System, report: &mut Report) {
+    let prefix = format!("{vip}/{}", if vip.is_ipv4() { 32 } else { 128 });
+    for session in sessions {
+        let query = ["route", &prefix, "export", &format!("'{session}'")];
+        let routes = birdc_show(&query, system).unwrap_or_default();
+        // A static route would outlive the node.
+        if routes.contains(&prefix) && routes.contains("dev holdfast") {
+            report.ok(AREA, format!("BIRD exports {prefix} to {session}"));
+            return;
         }
     }
-    Ok(())
+
+    report.warn(
+        AREA,
+        format!("BIRD does not export this node's route to {prefix}"),
+        "set `learn` in the kernel protocol, check the filters, and remove any other route to the \
+         VIP from BIRD",
+    );
+}
+
+fn birdc_show(arguments: &[&str], system: &System) -> Result<String, String> {
+    // birdc waits forever for a daemon that has stalled.
+    system.run("timeout", &[&["-vk1", "5", "birdc", "-r", "show"], arguments].concat())
 }
 
 fn rows(table: &str) -> impl Iterator<Item = Vec<&str>> {

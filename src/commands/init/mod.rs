@@ -31,35 +31,54 @@ enum Draft {
     Witness(String),
 }
 
+impl Draft {
+    fn text(&self) -> &str {
+        match self {
+            Draft::Node(text) | Draft::Witness(text) => text,
+        }
+    }
+
+    fn file_name(&self) -> &'static str {
+        match self {
+            Draft::Node(_) => "node.toml",
+            Draft::Witness(_) => "witness.toml",
+        }
+    }
+
+    fn systemd_unit(&self) -> &'static str {
+        match self {
+            Draft::Node(_) => "holdfast",
+            Draft::Witness(_) => "holdfast-witness",
+        }
+    }
+
+    fn subcommand(&self) -> &'static str {
+        match self {
+            Draft::Node(_) => "run",
+            Draft::Witness(_) => "witness",
+        }
+    }
+}
+
 pub fn init(args: &InitArgs) -> anyhow::Result<ExitCode> {
     let directory = args.directory.as_deref().unwrap_or(Path::new("/etc/holdfast"));
     if let Some(address) = args.add {
         return further::add(&directory.join("node.toml"), address).map(|()| ExitCode::SUCCESS);
     }
+
     let topology = Topology::read().context("cannot list this machine's addresses")?;
     let draft = match &args.join {
         Some(file) => further::derive(file, &topology)?,
         None => Draft::Node(first_node(args, &topology)?),
     };
-    let (text, name, unit, subcommand) = match &draft {
-        Draft::Node(text) => (text, "node.toml", "holdfast", "run"),
-        Draft::Witness(text) => (text, "witness.toml", "holdfast-witness", "witness"),
-    };
-    let path = directory.join(name);
-    let voter = validate(&draft, &path)
-        .context("the configuration would be invalid, so nothing was written")?;
-    write_new(&path, text).map_err(|error| match error.kind() {
-        io::ErrorKind::AlreadyExists => anyhow::anyhow!(
-            "{} already exists; edit it, or remove it to start over",
-            path.display()
-        ),
-        _ => anyhow::anyhow!("cannot write {}: {error}", path.display()),
-    })?;
-    voter
-        .map_or(Ok(()), |raft| check_voter(&raft))
-        .inspect_err(|_| drop(fs::remove_file(&path)))?;
-    let (file, mut out) = (shell_word(&path.display().to_string()), io::stdout());
+
+    let path = directory.join(draft.file_name());
+    install(&draft, &path)?;
+    let file = shell_word(&path.display().to_string());
+    let mut out = io::stdout();
     writeln!(out, "Wrote {file}.")?;
+
+    let unit = draft.systemd_unit();
     if args.start {
         // The node becomes ready only once the other machines have started.
         System::default()
@@ -71,8 +90,9 @@ pub fn init(args: &InitArgs) -> anyhow::Result<ExitCode> {
     } else if args.directory.is_none() {
         writeln!(out, "Start it with: systemctl enable --now --no-block {unit}")?;
     } else {
-        writeln!(out, "Start it with: holdfast {subcommand} -c {file}")?;
+        writeln!(out, "Start it with: holdfast {} -c {file}", draft.subcommand())?;
     }
+
     if let Some(peer) = args.peer {
         writeln!(
             out,
@@ -89,6 +109,28 @@ pub fn init(args: &InitArgs) -> anyhow::Result<ExitCode> {
         )?;
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Validates the draft and writes it to a new file, which is removed if the voter could not run.
+fn install(draft: &Draft, path: &Path) -> anyhow::Result<()> {
+    let voter = validate(draft, path)
+        .context("the configuration would be invalid, so nothing was written")?;
+
+    write_new(path, draft.text()).map_err(|error| match error.kind() {
+        io::ErrorKind::AlreadyExists => anyhow::anyhow!(
+            "{} already exists; edit it, or remove it to start over",
+            path.display()
+        ),
+        _ => anyhow::anyhow!("cannot write {}: {error}", path.display()),
+    })?;
+
+    if let Some(raft) = voter
+        && let Err(error) = check_voter(&raft)
+    {
+        let _best_effort = fs::remove_file(path);
+        return Err(error);
+    }
+    Ok(())
 }
 
 /// Returns the settings of this machine's voter, if it has one.
@@ -121,68 +163,28 @@ fn write_new(path: &Path, text: &str) -> io::Result<()> {
     File::open(directory)?.sync_all()
 }
 
+/// Returns the `node.toml` of the first node, from which the other machines derive their files.
 fn first_node(args: &InitArgs, topology: &Topology) -> anyhow::Result<String> {
     let (peer, port) = args.peer.zip(args.port).context("--peer and --port are required")?;
-    let own = args.address.map_or_else(|| source_for(peer).map(most_stable), Ok);
-    let own =
-        own.with_context(|| format!("invalid --peer {peer}: this machine cannot send to it"))?;
-    ensure!(
-        topology.owner_of(own).is_some(),
-        "invalid --address {own}: expected one of this machine's"
-    );
+    let own = own_address(args.address, peer, topology)?;
     let vips: Vec<Cidr> =
         args.vip.iter().map(|text| vip(text, topology)).collect::<Result<_, _>>()?;
-    let addresses = Vec::from_iter(vips.iter().map(|vip| vip.address));
-    let mut machines = Vec::new();
-    for (option, other) in
-        [("--peer", peer)].into_iter().chain(args.witness.map(|it| ("--witness", it)))
-    {
-        ensure!(
-            topology.owner_of(other).is_none() && !machines.contains(&other),
-            "invalid {option} {other}: expected another machine"
-        );
-        machines.push(other);
-    }
-    machines.extend(topology.gateways(&addresses, own).iter().map(|(_, gateway)| gateway));
-    for vip in &vips {
-        let is_taken = vip.address == own || machines.contains(&vip.address) || is_reserved(*vip);
-        ensure!(
-            !is_taken,
-            "invalid --vip {}: expected an unused address, not that of a machine, a gateway or the subnet itself",
-            vip.address
-        );
-    }
-    let interfaces =
-        vips.iter().filter_map(|vip| topology.facing(vip.address)).chain(topology.owner_of(own));
-    let links = interfaces.filter_map(|it| netdev::link(&System::default(), None, &it.name).ok());
-    let mtu = links.map(|link| link.mtu).fold(1500, u32::min);
+    check_addresses(own, peer, args.witness, &vips, topology)?;
+
+    let mtu = smallest_mtu(own, &vips, topology);
     let vips = toml::Value::from(Vec::from_iter(vips.iter().map(ToString::to_string)));
-    let backends: String = (1..)
-        .zip(&args.backend)
-        .map(|(number, text)| {
-            format!(
-                "    {{ name = \"backend{number}\", address = {} }},\n",
-                toml::Value::from(with_port(text, port))
-            )
-        })
-        .collect();
+    let backends = backend_entries(&args.backend, port);
     let secret: String = random_bytes::<32>()?.iter().map(|byte| format!("{byte:02x}")).collect();
-    let register = args.witness.map_or(String::new(), |witness| {
-        let [a, b, witness] =
-            [own, peer, witness].map(|address| SocketAddr::new(address, VOTER_PORT));
-        let directory = if args.directory.is_some() { "folder = \"register\"\n" } else { "" };
-        format!(
-            "\n[register]\nkind = \"raft\"\n\
-             voters = {{ a = \"{a}\", b = \"{b}\", witness = \"{witness}\" }}\n{directory}"
-        )
-    });
-    writeln!(io::stdout(), "This machine's address is {own}.")?;
+    let register = register_table(args, own, peer);
     let ingress = if args.routed {
         "# Each node needs a routing daemon: /usr/share/doc/holdfast/scale-out.md\ningress = \"routed\"\n"
     } else {
         ""
     };
-    let (timeout, forward) = (Host::DETECTION_TIMEOUT_MS, !args.relay);
+    let timeout = Host::DETECTION_TIMEOUT_MS;
+    let forward = !args.relay;
+
+    writeln!(io::stdout(), "This machine's address is {own}.")?;
     Ok(format!(
         r#"# Both nodes have the same file, except that [node] and [peer] are swapped.
 # All keys: /usr/share/doc/holdfast/configuration.md
@@ -220,6 +222,87 @@ name = "b"
 address = "{peer}"
 {register}"#
     ))
+}
+
+/// Returns the address that `--address` has chosen, or else one from which `peer` can be reached.
+fn own_address(
+    chosen: Option<IpAddr>,
+    peer: IpAddr,
+    topology: &Topology,
+) -> anyhow::Result<IpAddr> {
+    let own = match chosen {
+        Some(address) => address,
+        None => source_for(peer)
+            .map(most_stable)
+            .with_context(|| format!("invalid --peer {peer}: this machine cannot send to it"))?,
+    };
+    ensure!(
+        topology.owner_of(own).is_some(),
+        "invalid --address {own}: expected an address that is assigned to this machine"
+    );
+    Ok(own)
+}
+
+/// Checks that the machines are distinct, and that no VIP is known to have another use.
+fn check_addresses(
+    own: IpAddr,
+    peer: IpAddr,
+    witness: Option<IpAddr>,
+    vips: &[Cidr],
+    topology: &Topology,
+) -> anyhow::Result<()> {
+    let mut machines = Vec::new();
+    for (option, other) in [("--peer", Some(peer)), ("--witness", witness)] {
+        let Some(other) = other else { continue };
+        ensure!(
+            topology.owner_of(other).is_none() && !machines.contains(&other),
+            "invalid {option} {other}: expected another machine"
+        );
+        machines.push(other);
+    }
+
+    let addresses = Vec::from_iter(vips.iter().map(|vip| vip.address));
+    machines.extend(topology.gateways(&addresses, own).iter().map(|(_, gateway)| gateway));
+    for vip in vips {
+        let is_taken = vip.address == own || machines.contains(&vip.address) || is_reserved(*vip);
+        ensure!(
+            !is_taken,
+            "invalid --vip {}: expected an unused address, not that of a machine, a gateway or \
+             the subnet itself",
+            vip.address
+        );
+    }
+    Ok(())
+}
+
+/// Returns the smallest MTU of the interfaces of `own` and the VIPs, but at most 1500.
+fn smallest_mtu(own: IpAddr, vips: &[Cidr], topology: &Topology) -> u32 {
+    let interfaces =
+        vips.iter().filter_map(|vip| topology.facing(vip.address)).chain(topology.owner_of(own));
+    interfaces
+        .filter_map(|interface| netdev::link(&System::default(), None, &interface.name).ok())
+        .map(|link| link.mtu)
+        .fold(1500, u32::min)
+}
+
+fn backend_entries(backends: &[String], default_port: u16) -> String {
+    let mut entries = String::new();
+    for (number, backend) in (1..).zip(backends) {
+        let address = toml::Value::from(with_port(backend, default_port));
+        entries += &format!("    {{ name = \"backend{number}\", address = {address} }},\n");
+    }
+    entries
+}
+
+/// Returns the `[register]` table, or an empty string for a pair without a witness.
+fn register_table(args: &InitArgs, own: IpAddr, peer: IpAddr) -> String {
+    let Some(witness) = args.witness else { return String::new() };
+    let [a, b, witness] = [own, peer, witness].map(|address| SocketAddr::new(address, VOTER_PORT));
+    let directory = if args.directory.is_some() { "folder = \"register\"\n" } else { "" };
+    format!(
+        "\n[register]\nkind = \"raft\"\n\
+         voters = {{ a = \"{a}\", b = \"{b}\", witness = \"{witness}\" }}\n{directory}"
+    )
 }
 
 /// Returns the address from which the kernel would send to `peer`. Nothing is sent.

@@ -18,88 +18,138 @@ use crate::{
 
 /// Renders the status. `previous` is an earlier status of the same incarnation, used to compute rates.
 pub fn render(status: &Status, previous: Option<&Status>) -> String {
-    let mut table = Table::default();
-    let mut line = |name: &str, value: String| table.row([name.into(), value]);
-    let member = &status.member;
-    let node = format!("{} in cluster {}, version {}", member.node, status.cluster, status.version);
-    line("node", node);
-    line("role", role(status));
-    if let Some(reason) = &member.reason {
-        line("", reason.clone());
-    }
-    line("in sync", in_sync(status));
-    if let Some(obstacle) = &member.takeover_obstacle {
-        line("", format!("A TAKEOVER COULD FAIL: {obstacle}"));
-    }
-    for (index, text) in fitness(member).enumerate() {
-        line(if index == 0 { "fitness" } else { "" }, text);
-    }
-    for (index, text) in reload::lines(member).into_iter().enumerate() {
-        line(if index == 0 { "reload" } else { "" }, text);
-    }
-    if status.groups.is_empty() {
-        line("epoch", epoch(status));
-    }
-    for vip in &status.vips {
-        let owner = if vip.owned { "owned by this node" } else { "not owned by this node" };
-        line("service", format!("{} at {}, {owner}", vip.address, vip.mac));
-        if let Some(mac) = &vip.conflict {
-            line("", format!("ADDRESS CONFLICT with {mac}; remove the address from that host"));
-        }
-    }
-    match member.announcers.as_deref() {
-        None => {}
-        Some([]) => line("routes", "NOT ANNOUNCED by any node".into()),
-        Some(nodes) => line("routes", format!("announced by {}", nodes.join(", "))),
-    }
-    for (index, text) in ports::lines(&status.ports).into_iter().enumerate() {
-        line(if index == 0 { "ports" } else { "" }, text);
-    }
-    // A missing carrier is already reported on the ports line.
-    let carrier = status.ports.first().is_none_or(|lan| lan.carrier);
-    if member.lan == LanState::Silent && carrier {
-        let warning =
-            "NO NEIGHBOR RESPONDS to this node: check the cable, the NIC and the switch port";
-        line("LAN", warning.into());
-    }
-    for other in &member.peers {
-        line("peer", peer(other));
-        line("  link", link(other, 1, &other.link));
-        other.second_link.iter().for_each(|second| line("  link 2", link(other, 2, second)));
-        line("  LAN", format!("{}{}", path(&other.lan), lan(other.lan_state)));
-    }
-    if let Some(register) = &status.register {
-        line("register", self::register(register));
-    } else if member.learner {
-        let state = if member.lacks_register { "; ROLE CHANGES BLOCKED" } else { "" };
-        line("register", format!("Raft learner{state}; the voting nodes show the details"));
-    }
-    let counts = &status.connections;
-    let limit = text::count(counts.limit);
-    let (open, half_open) = (text::count(counts.open), text::count(counts.half_open));
-    line("connections", format!("{} open, {} of them half-open, limit {limit}", open, half_open));
-    let tls = status.tls.iter().flat_map(|it| tls::lines(it, &status.member.peers, now_unix()));
-    for (index, text) in tls.enumerate() {
-        line(if index == 0 { "TLS" } else { "" }, text);
-    }
-    line("memory", memory(status));
-    line("gate", gate(status));
-    line("keys", keys(status));
-    line("traffic", traffic(status, previous));
-    if let Some(state) = &status.fast_path {
-        line("fast path", fast_path(state, status, previous));
-    }
-    line("log", log(status, previous));
-    state_transfers(status).into_iter().for_each(|text| line("transfers", text));
-    line("dropped", dropped(status));
-    line("uptime", text::duration_us(status.uptime_us));
-    let mut text = table.render(0);
+    let mut overview = Overview::default();
+    overview.add_node(status);
+    overview.add_network(status);
+    overview.add_cluster(status);
+    overview.add_activity(status, previous);
+
+    let mut text = overview.table.render(0);
     text.push_str(&groups::render(status));
     text.push_str(&services::render(status));
     text.push_str(&takeover(status));
     text.push_str(&switchover(status));
     text.push_str(&refusals(status));
     text
+}
+
+/// The labeled lines at the top of the status.
+#[derive(Default)]
+struct Overview {
+    table: Table,
+}
+
+impl Overview {
+    fn add_node(&mut self, status: &Status) {
+        let member = &status.member;
+        let node =
+            format!("{} in cluster {}, version {}", member.node, status.cluster, status.version);
+        self.line("node", node);
+        self.line("role", role(status));
+        if let Some(reason) = &member.reason {
+            self.line("", reason.clone());
+        }
+
+        self.line("in sync", in_sync(status));
+        if let Some(obstacle) = &member.takeover_obstacle {
+            self.line("", format!("A TAKEOVER COULD FAIL: {obstacle}"));
+        }
+
+        self.lines("fitness", fitness(member));
+        self.lines("reload", reload::lines(member));
+        if status.groups.is_empty() {
+            self.line("epoch", epoch(status));
+        }
+    }
+
+    fn add_network(&mut self, status: &Status) {
+        let member = &status.member;
+        for vip in &status.vips {
+            let owner = if vip.owned { "owned by this node" } else { "not owned by this node" };
+            self.line("service", format!("{} at {}, {owner}", vip.address, vip.mac));
+            if let Some(mac) = &vip.conflict {
+                self.line(
+                    "",
+                    format!("ADDRESS CONFLICT with {mac}; remove the address from that host"),
+                );
+            }
+        }
+        match member.announcers.as_deref() {
+            None => {}
+            Some([]) => self.line("routes", "NOT ANNOUNCED by any node".into()),
+            Some(nodes) => self.line("routes", format!("announced by {}", nodes.join(", "))),
+        }
+
+        self.lines("ports", ports::lines(&status.ports));
+        // A missing carrier is already reported on the ports line.
+        let carrier = status.ports.first().is_none_or(|lan| lan.carrier);
+        if member.lan == LanState::Silent && carrier {
+            let warning =
+                "NO NEIGHBOR RESPONDS to this node: check the cable, the NIC and the switch port";
+            self.line("LAN", warning.into());
+        }
+    }
+
+    fn add_cluster(&mut self, status: &Status) {
+        let member = &status.member;
+        for other in &member.peers {
+            self.line("peer", peer(other));
+            self.line("  link", link(other, 1, &other.link));
+            if let Some(second) = &other.second_link {
+                self.line("  link 2", link(other, 2, second));
+            }
+            self.line("  LAN", format!("{}{}", path(&other.lan), lan(other.lan_state)));
+        }
+
+        if let Some(register) = &status.register {
+            self.line("register", self::register(register));
+        } else if member.learner {
+            let state = if member.lacks_register { "; ROLE CHANGES BLOCKED" } else { "" };
+            self.line(
+                "register",
+                format!("Raft learner{state}; the voting nodes show the details"),
+            );
+        }
+    }
+
+    fn add_activity(&mut self, status: &Status, previous: Option<&Status>) {
+        let counts = &status.connections;
+        let limit = text::count(counts.limit);
+        let open = text::count(counts.open);
+        let half_open = text::count(counts.half_open);
+        self.line(
+            "connections",
+            format!("{open} open, {half_open} of them half-open, limit {limit}"),
+        );
+        if let Some(state) = &status.tls {
+            self.lines("TLS", tls::lines(state, &status.member.peers, now_unix()));
+        }
+        self.line("memory", memory(status));
+        self.line("gate", gate(status));
+        self.line("keys", keys(status));
+
+        self.line("traffic", traffic(status, previous));
+        if let Some(state) = &status.fast_path {
+            self.line("fast path", fast_path(state, status, previous));
+        }
+        self.line("log", log(status, previous));
+        if let Some(transfers) = state_transfers(status) {
+            self.line("transfers", transfers);
+        }
+        self.line("dropped", dropped(status));
+        self.line("uptime", text::duration_us(status.uptime_us));
+    }
+
+    fn line(&mut self, label: &str, value: String) {
+        self.table.row([label.into(), value]);
+    }
+
+    /// Adds a line for each value, and labels only the first.
+    fn lines(&mut self, label: &str, values: impl IntoIterator<Item = String>) {
+        for (index, value) in values.into_iter().enumerate() {
+            self.line(if index == 0 { label } else { "" }, value);
+        }
+    }
 }
 
 pub fn role(status: &Status) -> String {

@@ -34,20 +34,27 @@ pub fn examine(
     let Some(file) = file.map(Into::into).or_else(|| file_of(process.as_ref()?)) else {
         return findings.unchecked.push("the node's configuration file; specify it with -c".into());
     };
-    let (running_log, other_log) = (status.versions.log, other.versions.log);
-    let theirs = other.binary.as_ref().map(|binary| manifest_from(binary, &file)).transpose();
-    let theirs = theirs.unwrap_or_else(|error| {
-        findings.obstacles.push(format!("it rejects {}:\n{error:#}", file.display()));
-        None
-    });
+
+    let mut other_manifest = None;
+    if let Some(binary) = &other.binary {
+        match manifest_from(binary, &file) {
+            Ok(manifest) => other_manifest = Some(manifest),
+            Err(error) => {
+                findings.obstacles.push(format!("it rejects {}:\n{error:#}", file.display()));
+            }
+        }
+    }
     let (config, content) = match load(&file) {
         Ok(loaded) => loaded,
+        // Without another binary, this one stands for the release that is being examined.
         Err(error) if other.binary.is_none() => {
             return findings.obstacles.push(format!("it rejects {}:\n{error:#}", file.display()));
         }
         Err(error) => return findings.unchecked.push(format!("the configuration:\n{error:#}")),
     };
 
+    let running_log = status.versions.log;
+    let other_log = other.versions.log;
     examine_pending_changes(client, status, other_log, findings);
     if running_log.min(other_log) < FIRST_RECONFIGURING_LOG {
         findings.obstacles.extend(retained_mac(status, &config));
@@ -58,19 +65,21 @@ pub fn examine(
     if running_log.max(other_log) > versions::own().log {
         findings.unchecked.push("the features of the newer release; use its upgrade-check".into());
     }
+
+    // Releases may format a manifest differently, so each is compared with what this release
+    // expects for its log version.
     let older = config.older(&content);
     let expected_from = |log: u16| {
-        let manifests = older.iter().find(|it| log <= it.log_version)?;
+        let manifests = older.iter().find(|manifests| log <= manifests.log_version)?;
         Some(format!("{}{}", manifests.config.text(), manifests.content.text()))
     };
-    if let (Some(expected), Some(theirs)) = (expected_from(other_log), theirs) {
-        findings.obstacles.extend(mismatch(&expected, &theirs));
+    if let Some(expected) = expected_from(other_log)
+        && let Some(actual) = other_manifest
+    {
+        findings.obstacles.extend(mismatch(&expected, &actual));
     }
     if let Some(expected) = expected_from(running_log) {
-        // This link works even after a package has replaced the file.
-        let binary = process.map(|process| process.join("exe"));
-        let binary = binary.context("run this command as the node's user, in its PID namespace");
-        match binary.and_then(|binary| manifest_from(&binary, &file)) {
+        match running_manifest(process.as_deref(), &file) {
             Ok(running) => findings.obstacles.extend(mismatch(&running, &expected)),
             Err(error) => {
                 findings
@@ -79,6 +88,13 @@ pub fn examine(
             }
         }
     }
+}
+
+/// Returns the manifest that the running release computes. `process` is its directory in `/proc`.
+fn running_manifest(process: Option<&Path>, file: &Path) -> anyhow::Result<String> {
+    let process = process.context("run this command as the node's user, in its PID namespace")?;
+    // This link works even after a package has replaced the file.
+    manifest_from(&process.join("exe"), file)
 }
 
 /// Returns the configuration file on the command line of a node's process.
