@@ -109,7 +109,7 @@ impl Shard {
             let known =
                 Some(arrival.slot).filter(|&id| self.slots.matches_common_case(id, &segment));
             if let Some(id) = known.or_else(|| self.find_plain(&segment)) {
-                let expected = Expected::from_fast_path(&segment);
+                let expected = Expected::from_common_case(&segment);
                 if !expected.is_some_and(|segment| self.try_predicted(id, &segment)) {
                     self.receive_general(&segment.segment(), Some(id), egress, budget);
                 }
@@ -125,6 +125,6 @@ impl Shard {
     /// Disables header prediction, so that tests can verify that it does not affect any result.
     #[doc(hidden)]
     pub fn take_general_way(&mut self) {
-        self.shared.fast_path_disabled = true;
+        self.shared.prediction_disabled = true;
     }
 }

@@ -34,7 +34,7 @@ pub(crate) struct Expected<'a> {
 
 impl<'a> Expected<'a> {
     #[inline(always)]
-    pub(crate) fn from_fast_path(segment: &Plain<'a>) -> Option<Expected<'a>> {
+    pub(crate) fn from_common_case(segment: &Plain<'a>) -> Option<Expected<'a>> {
         (!segment.fin()).then(|| Expected {
             seq: segment.seq(),
             ack: segment.ack(),
@@ -319,7 +319,7 @@ pub(super) fn try_send_empty<E: Egress>(
     let applies = !flags.syn()
         && !tcb.has(TcbFlags::ECN | TcbFlags::DSACK)
         && tcb.assembler.is_empty()
-        && !cx.shared.fast_path_disabled;
+        && !cx.shared.prediction_disabled;
     if applies {
         send_empty(tcb, cx, egress, seq, flags);
     }
