@@ -52,7 +52,7 @@ pub struct ClusterSection {
     pub vip: Vec<String>,
     /// Virtual MAC address of the VIPs. Default: derived from `name` and `vip`.
     pub vmac: Option<String>,
-    /// Ingress mode: `switch` (the switch learns the virtual MAC), [`flood`](high-availability.md#flood-mode) or
+    /// Ingress mode: `switch` (the switch learns the virtual MAC), [`flood`](appliance-features.md#flood-mode) or
     /// [`routed`](scale-out.md). Default: `switch`.
     #[serde(default = "default::ingress")]
     pub ingress: String,
@@ -61,7 +61,7 @@ pub struct ClusterSection {
     pub flood_keep_ms: Option<u32>,
     /// Flood buffer size per worker, 64 to 1048576 frames. About 2.3 KB is preallocated per frame. Default: 8192.
     pub flood_keep_frames: Option<u32>,
-    /// Number of [groups](high-availability.md#groups), from 1 to the number of nodes. Default: 1.
+    /// Number of [groups](appliance-features.md#groups), from 1 to the number of nodes. Default: 1.
     pub groups: Option<u8>,
     /// Assigns connections to groups by `address` or by flow `hash`. Default: `address` if each IP version has a VIP
     /// per group.
@@ -233,7 +233,7 @@ pub struct LanSection {
     pub gateway: OneOrMore<String>,
 }
 
-/// `[node.link]`: the replication link. For [two links](high-availability.md#two-links), use two `[[node.link]]`
+/// `[node.link]`: the replication link. For [two links](appliance-features.md#two-links), use two `[[node.link]]`
 /// tables.
 #[derive(Debug, Clone, Deserialize)]
 pub struct LinkSection {

@@ -9,7 +9,7 @@ use crate::source::{between, files, identifier, members};
 /// One `NAME: TEXT` line per event, with the description of an event that is not an enum variant, or the action for a
 /// variant of `worker::Event`.
 const DESCRIPTIONS: &str = "\
-address_conflict: Action: Remove the VIP from the logged host. On a direct backend, [set `arp_ignore`](load-balancing.md#direct-server-return) instead.
+address_conflict: Action: Remove the VIP from the logged host. On a direct backend, [set `arp_ignore`](appliance-features.md#direct-server-return) instead.
 backend_address: A backend's DNS name gained, changed or lost its address.
 backend_down: Action: See `holdfast backends` for the cause. The backend must accept connections from the nodes' own \
     addresses.
@@ -33,7 +33,7 @@ metrics_failed: The node cannot listen on `metrics.listen`, and retries every 5 
 no_backend: Action: See `holdfast backends` for the cause. Backends must be reachable and accept connections from the \
     VIP.
 no_name_server: `/etc/resolv.conf` has no name server, so 127.0.0.1 is used. Action: Add a `nameserver` line.
-not_flooded: Action: Configure the switch for [flood mode](high-availability.md#flood-mode).
+not_flooded: Action: Configure the switch for [flood mode](appliance-features.md#flood-mode).
 pool_down: Action: See `backend_down`.
 record_refused: Action: See `log_refused`.
 register_answers: The register in etcd became available.

@@ -187,7 +187,7 @@ fn node(status: &Status, metrics: &mut Metrics) {
     metrics.gauge("in_sync", help, &[], number(member.pair_in_sync));
     let help = "Number of nodes that hold the state of all connections.";
     metrics.gauge("in_sync_nodes", help, &[], member.in_sync.len() as f64);
-    let help = "Current epoch, which is incremented at each role change.";
+    let help = "Current epoch, which is incremented at each change of roles or members, and at each lease renewal.";
     metrics.gauge("epoch", help, &[], member.epoch as f64);
     for role in ["starting", "forming", "spare", "joining", "backup", "primary"] {
         let is_current = role_of(&member.state) == role;
@@ -240,7 +240,7 @@ fn group(group: &GroupStatus, metrics: &mut Metrics) {
         ("at_home", "Whether the group's primary is its home node.", number(at_home)),
         (
             "epoch",
-            "The group's epoch, which is incremented at each role change.",
+            "The group's epoch, which is incremented at each change of roles or members, and at each lease renewal.",
             member.epoch as f64,
         ),
         (
