@@ -101,7 +101,7 @@ fn worker_event(
         };
     }
 
-    // Health check events have their own log target, and are also listed by `holdfast events`.
+    // Events about backends' health have their own log target, and appear in `holdfast events`.
     macro_rules! health {
         ($severity:ident $name:literal: $($text:tt)+) => {{
             let severity = Severity::$severity;

@@ -266,8 +266,8 @@ fn reload(running: &NodeConfig) {
     }
 }
 
-/// The components of a node other than its devices. A failed start drops them in this order, so the
-/// admin socket keeps a second instance out until the host has been cleaned up.
+/// The components of a node other than its devices. A failed start drops the remaining fields in
+/// this order, so that `socket` keeps a second instance out while `attachment` cleans up the host.
 struct Core {
     host: Option<host_mode::Sockets>,
     attachment: Option<host::Attachment>,
@@ -283,8 +283,7 @@ struct Core {
     began: Start,
 }
 
-/// The workers before they run, and the channels to their control plane. A failed start drops the
-/// fields in this order.
+/// The workers before they run, and the channels to their control plane.
 struct Dataplane {
     control: WakingSender<Request>,
     built: worker::Workers<DpdkNic, Control>,
@@ -358,12 +357,14 @@ fn start(
     let supervisor = supervisor::watch(&sources, startup, signals.interrupter())?;
     api::execute_peer_commands(Arc::clone(&sources), dataplane.peer_commands)?;
 
-    // A node that was terminated during startup must not run at all, because a peer may be waiting to switch over to it.
+    // After a termination signal, the workers start with `stop` set, so that no peer switches over
+    // to a node that is exiting.
     let is_terminated = signals.is_terminated();
     let stop = Arc::new(AtomicBool::new(is_terminated));
     let workers = spawn_workers(built.workers, &config.node.cores, clock, &stop, eal)?;
 
-    // Requests wait for this offer, because a status without it would imply that the node's file is in effect.
+    // Offer the file as a pending change before the admin API starts. Otherwise, the status would
+    // imply that the file is already in effect.
     if let Some(text) = core.began.file.filter(|_| !is_terminated) {
         configs.offer_own_file(&sources, &text);
     }

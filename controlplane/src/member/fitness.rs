@@ -31,7 +31,7 @@ const DEFERRAL_TIMEOUTS: u64 = 2;
 pub(super) struct Damping {
     not_before_us: u64,
     /// Since when a backup has been fitter than this primary.
-    behind_since_us: Option<u64>,
+    backup_fitter_since_us: Option<u64>,
     /// The attempts since the node was last fit.
     attempts: u32,
     /// The number of recent switchovers for a partial impairment, and the time of the last one.
@@ -41,7 +41,7 @@ pub(super) struct Damping {
 impl Damping {
     /// Starts the hold-down period after a switchover to this node.
     pub fn start_hold_down(&mut self, now_us: u64) {
-        (self.not_before_us, self.behind_since_us) = (now_us + HOLD_DOWN_US, None);
+        (self.not_before_us, self.backup_fitter_since_us) = (now_us + HOLD_DOWN_US, None);
     }
 
     fn try_attempt(&mut self, now_us: u64, impairment: Impairment) -> bool {
@@ -103,10 +103,11 @@ impl<R: Register> Member<R> {
     /// Starts a switchover if this primary is impaired, and a backup is less so. Returns whether it started one.
     pub(super) fn try_fitness_switchover(&mut self, now_us: u64, serving: Serving) -> bool {
         // The timer is cleared here, and restored below only if a backup is still fitter.
-        let since_us = self.damping.behind_since_us.take().unwrap_or(now_us);
+        let since_us = self.damping.backup_fitter_since_us.take().unwrap_or(now_us);
         let has_lost_lan = self.lan.is_proven_lost(&self.last_poll.report);
         let faults = self.fitness.own.faults.with(Test::Lan, has_lost_lan);
         let impairment = faults.impairment();
+        // Despite its name, `lan_watch` controls all fitness switchovers.
         if impairment == Impairment::None || !self.config.lan_watch || self.quarantine.is_some() {
             return false;
         }
@@ -114,9 +115,9 @@ impl<R: Register> Member<R> {
         let Some(partner) = self.fitter_backup(now_us, serving, impairment, has_lost_lan) else {
             return false;
         };
-        self.damping.behind_since_us = Some(since_us);
+        self.damping.backup_fitter_since_us = Some(since_us);
 
-        // The backup may be about to find the same fault, so its lead must last for some time.
+        // The backup may be about to find the same fault, so it must stay fitter for some time.
         let is_certain = has_lost_lan || now_us >= since_us + LEAD_US;
         if !is_certain || !self.damping.try_attempt(now_us, impairment) {
             return false;

@@ -141,7 +141,7 @@ impl Message<'_> {
         out.name(&self.from.name);
         self.body.write(&mut out);
 
-        // The tag also covers the plaintext header, so the length must be set before sealing.
+        // The AEAD tag also covers the plaintext header, so the length must be set before sealing.
         let mut datagram = out.0;
         let length = (datagram.len() + TAG_BYTES) as u16;
         datagram[LENGTH_OFFSET..LENGTH_OFFSET + 2].copy_from_slice(&length.to_le_bytes());
@@ -150,7 +150,8 @@ impl Message<'_> {
         let tag = key.seal(self.seq, clear, text);
         datagram.extend(tag);
 
-        // The tagged fields lie beyond the stated length, where older releases ignore them.
+        // The tagged fields lie beyond the stated length, where older releases ignore them. They
+        // are sealed with their own nonce, and a bit of the sequence number announces them.
         if let Body::Heartbeat(heartbeat) = &self.body
             && self.seq & HAS_FIELDS != 0
         {

@@ -234,7 +234,8 @@ fn comment(reason: Counter) -> String {
     format!("Dropped ({}): {}", reason.name(), reason.about())
 }
 
-/// Translates a connection filter into a condition on packets.
+/// Translates a connection filter into a condition on packets. `src` and `sport` refer to the
+/// connection's local end, and `dst` and `dport` to its remote end, whatever a packet's direction.
 fn condition(expression: &Expression, services: &[ServiceSettings]) -> Result<Condition, String> {
     let translate = |parts: &[Expression]| -> Result<Vec<_>, String> {
         parts.iter().map(|part| condition(part, services)).collect()

@@ -15,7 +15,8 @@ const ACK_OFFSET: usize = 8;
 const FLAGS_OFFSET: usize = 13;
 
 impl ForwardContext<'_> {
-    /// Forwards the client's SYN with its options, after translating its endpoints and clamping its MSS.
+    /// Forwards the client's SYN with its options. Unless the pool uses direct server return,
+    /// translates its endpoints and clamps its MSS.
     pub(super) fn send_syn<E: Egress>(
         &mut self,
         syn: &Segment<'_>,
@@ -35,6 +36,7 @@ impl ForwardContext<'_> {
         // The options are copied from the client below, so they count as payload here.
         let translated = SegmentHeader {
             flow,
+            // Reserve sequence space for the PROXY header before the client's first byte.
             seq: syn.seq - proxy_header_len,
             ack: syn.ack,
             flags,

@@ -163,7 +163,8 @@ pub(crate) fn updates_window(tcb: &Tcb, seq: SeqNumber) -> bool {
     !tcb.snd_wl1.gt(seq) || probed()
 }
 
-/// Advances SND.UNA and marks SACKed segments in the scoreboard.
+/// Advances SND.UNA and marks SACKed segments in the scoreboard. Returns the inputs for RTT
+/// estimation, loss recovery and congestion control.
 fn apply_ack(
     tcb: &mut Tcb,
     cx: &mut Context<'_>,
@@ -249,7 +250,7 @@ fn may_search(sent: &SentQueue, work: &Work) -> bool {
     sent.count <= SHORT_SCOREBOARD || !work.is_spent()
 }
 
-/// Releases the acknowledged part of the send queue.
+/// Advances SND.UNA, and releases the acknowledged part of the send queue.
 fn release(tcb: &mut Tcb, cx: &mut Context<'_>, ack: SeqNumber, info: &mut AckInfo) {
     let syn = u32::from(tcb.has(TcbFlags::SYN_UNACKED));
     info.acked_cookie = syn > 0 && info.delivered == 0;

@@ -69,18 +69,20 @@ impl RelayContext<'_> {
         Some(id)
     }
 
-    /// Sends the client's data and FIN to the backends. `all` is set for a client that has ended, and ignores the
-    /// limit of the send queues. Fails if one backend cannot be given the data.
+    /// Sends the client's data and FIN to the backends. Fails if one cannot be given the data.
+    ///
+    /// `is_final_flush` is set once the client's connection is in CLOSED or TIME-WAIT. All remaining
+    /// data is then queued, regardless of throttling and of the limits on queues and work.
     pub(super) fn forward_to_both(
         &mut self,
         client: u32,
         mirror: &mut Mirror,
-        all: bool,
+        is_final_flush: bool,
     ) -> Result<(), (Role, ReplayCause)> {
-        // Each direction has its own turn, so that neither can starve the other.
+        // Restart the work limit, so that the work done on responses cannot starve the requests.
         self.end_turn(client);
         if self.slots.tcb(client).is_some_and(|tcb| !tcb.recv.is_empty()) {
-            self.forward_data_to_both(client, mirror, all)?;
+            self.forward_data_to_both(client, mirror, is_final_flush)?;
         }
 
         let is_at_fin = self
@@ -93,6 +95,7 @@ impl RelayContext<'_> {
                 if mirror.comparison.is_fin_due(role)
                     && let Some(id) = mirror.leg(role).id
                 {
+                    // The receive queue is empty, so this forwards only the FIN.
                     self.transfer(client, id);
                 }
             }
@@ -106,7 +109,7 @@ impl RelayContext<'_> {
         &mut self,
         client: u32,
         mirror: &mut Mirror,
-        all: bool,
+        is_final_flush: bool,
     ) -> Result<(), (Role, ReplayCause)> {
         let is_open = |id: &u32| self.slots.tcb(*id).is_some_and(accepts_data);
         let (first, copy) = match mirror.legs.map(|leg| leg.id.filter(is_open)) {
@@ -120,11 +123,12 @@ impl RelayContext<'_> {
         if let Some(role) = Role::BOTH.into_iter().find(misses) {
             return Err((role, role.lost()));
         }
-        if mirror.throttled && !all {
+        if mirror.throttled && !is_final_flush {
             return Ok(());
         }
 
-        let (len, fits) = self.move_requests(client, &mut mirror.comparison, (first, copy), all);
+        let (len, fits) =
+            self.move_requests(client, &mut mirror.comparison, (first, copy), is_final_flush);
         if len > 0 {
             for id in [Some(first), copy].into_iter().flatten() {
                 if let Some(counts) = self.counts_of(id, id) {
