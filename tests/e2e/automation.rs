@@ -7,6 +7,7 @@ use harness::{Lab, VIP, elapse, holdfast_path, wait_for};
 
 use crate::changes::{MORE_CONNECTIONS, await_change, connect, edit, reload, services, start};
 use crate::host::verify;
+use crate::troubleshooting::await_symptoms;
 use crate::unit::{Unit, restart_like_systemd};
 
 const NEW_PORT: &str = "s/^port = 7$/port = 8/";
@@ -64,6 +65,7 @@ fn start_fails_if_the_node_cannot_join() {
     unit.launch(&[("LAB_EDIT", "s/^shards = 4/shards = 8/")]);
     let error = "cannot join the cluster: spare: cannot run the primary's configuration: the file differs in cluster.shards";
     wait_for("the node to exit", 30, || lab.log("b").contains(error));
+    await_symptoms(|| lab.log("b"), &["which needs a restart of all nodes at once"]);
     assert!(!unit.received().contains(&"READY=1".to_owned()));
 }
 

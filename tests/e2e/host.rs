@@ -1,5 +1,6 @@
 //! Host mode, in the topologies of `docs/host-mode.md`. Each one passes through kills, a freeze and a switchover.
 
+use crate::troubleshooting::{await_symptoms, doctor, status};
 use harness::{
     Backend, Client, Fault, Lab, Scenario, Service, Signal, VIP, VIP6, Workload, elapse, wait_for,
 };
@@ -333,6 +334,11 @@ fn cold_start_waits_until_the_vip_is_free() {
         });
         elapse(600);
         assert!(lab.nodes().all(|node| !lab.node(node).serving));
+        await_symptoms(|| status(&lab, "a"), &["ADDRESS CONFLICT", "not owned by this node"]);
+        if owner != "backend" {
+            await_symptoms(|| doctor(&lab, owner), &["so its traffic would not reach the node"]);
+        }
+
         lab.sh_on(owner, "ip address del $VIP/24 dev lan0");
         lab.settle();
     }

@@ -3,6 +3,7 @@
 use serde_json::Value;
 
 use crate::takeover::endless_clients;
+use crate::troubleshooting::{self, await_symptoms};
 use harness::{ECHO, Lab, Scenario, Signal, elapse, wait_for};
 
 const NODES: [&str; 2] = ["a", "b"];
@@ -90,6 +91,11 @@ fn node_with_a_different_key_is_rejected_and_counted() {
         );
         assert!(counter(&status, node, "member", "unknown_key") > 0);
     }
+    await_symptoms(
+        || troubleshooting::status(&lab, "a"),
+        &["a key it does not have", "with an unknown key"],
+    );
+
     // Once the nodes share a key, they form a pair without a restart.
     write_keys(&lab, "b", &[OLD]);
     lab.holdfast("keys", "b", &["reload"]);

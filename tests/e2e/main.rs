@@ -53,6 +53,7 @@ mod switchover;
 mod takeover;
 mod tls;
 mod trio;
+mod troubleshooting;
 mod unit;
 mod upgrade;
 mod vlan;
