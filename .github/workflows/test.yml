@@ -16,15 +16,34 @@ concurrency:
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
 jobs:
-  test:
+  plan:
     runs-on: ubuntu-24.04
-    timeout-minutes: 300
+    outputs:
+      parts: ${{ steps.list.outputs.parts }}
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - id: list
+        env:
+          FULL: ${{ github.event_name == 'schedule' || github.event_name == 'workflow_dispatch' }}
+        run: |
+          parts=ci
+          if [ "$FULL" = true ]; then parts+=" $(scripts/test --suites)"; fi
+          echo "parts=$(jq -cn --arg parts "$parts" '[$parts | scan("[a-z0-9]+")]')" >>"$GITHUB_OUTPUT"
+
+  test:
+    needs: plan
+    strategy:
+      fail-fast: false
+      matrix:
+        part: ${{ fromJSON(needs.plan.outputs.parts) }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
     container:
       image: rust:1.95-bookworm
       # The lab creates network namespaces, and needs an init process to reap the nodes that it kills.
       options: --privileged --init
-    env:
-      FULL: ${{ github.event_name == 'schedule' || github.event_name == 'workflow_dispatch' }}
     steps:
       - uses: actions/checkout@v4
         with:
@@ -38,7 +57,7 @@ jobs:
       - name: Cache the compiled dependencies
         uses: Swatinem/rust-cache@v2
         with:
-          key: full-${{ env.FULL }}
+          key: ${{ matrix.part }}
       # This step comes second so that it saves its files before the one above prunes the target directory.
       - name: Cache the earlier releases and the tools
         uses: actions/cache@v4
@@ -47,10 +66,9 @@ jobs:
             target/releases
             target/tools
           key: >-
-            tools-full-${{ env.FULL }}-${{ hashFiles('scripts/release.sh', 'scripts/lint', 'scripts/*-check',
+            tools-${{ matrix.part }}-${{ hashFiles('scripts/release.sh', 'scripts/lint', 'scripts/*-check',
             '.github/workflows/test.yml') }}
-      - if: env.FULL == 'false'
+      - if: matrix.part == 'ci'
         run: bash .ci/run
-        timeout-minutes: 45
-      - if: env.FULL == 'true'
-        run: scripts/test --all
+      - if: matrix.part != 'ci'
+        run: scripts/test --all ${{ matrix.part }}

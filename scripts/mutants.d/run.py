@@ -3,6 +3,7 @@
 import argparse
 import os
 import re
+import shutil
 import subprocess
 import sys
 import tomllib
@@ -76,6 +77,7 @@ def build(work: Path, mutated: dict[str, str]) -> Path:
         if not copy.exists() or copy.read_bytes() != content:
             copy.parent.mkdir(parents=True, exist_ok=True)
             copy.write_bytes(content)
+            shutil.copymode(REPO / file, copy)
     cargo = ["cargo", "build", "--locked", "-qp", "sim", "--target-dir", str(work / "target")]
     if subprocess.run(cargo, cwd=tree, check=False).returncode != 0:
         sys.exit("cannot build the mutants: see the errors above")

@@ -77,7 +77,7 @@ prepare_application_drills() {
 
 suite_schedules() {
     step install_missing haproxy nginx-light libnginx-mod-stream
-    check env HOLDFAST_TEST_ALL=1 cargo test --locked --package controlplane --test pair
+    check env HOLDFAST_TEST_ALL=1 HOLDFAST_ALL_SEEDS=1 cargo test --locked --package controlplane --test pair
     check cargo test --locked --package handshake --lib -- --ignored "$PROXY_COMPARISON"
 }
 

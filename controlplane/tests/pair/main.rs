@@ -30,7 +30,7 @@ const BOTH_ORDERS: [(Side, Side); 2] = [(Side::A, Side::B), (Side::B, Side::A)];
 /// Upper bound on failure detection: the detection ceiling, one heartbeat in flight, and one poll interval.
 const DETECTION_US: u64 = 115_000;
 
-/// The number of seeds is divided by this factor, except under `scripts/test --all`.
+/// The number of seeds is divided by this factor, except under `scripts/test --all schedules`.
 const SEED_DIVISOR: u64 = 4;
 
 /// Runs `schedule` for up to `count` seeds, or only for the seed in `PAIR_SEED`.
@@ -42,7 +42,7 @@ fn for_worlds(count: u64, make: impl Fn(u64) -> World, schedule: impl Fn(&mut Wo
     let fixed_seed = std::env::var("PAIR_SEED").ok().and_then(|seed| seed.parse().ok());
     let all = std::env::var_os("HOLDFAST_TEST_ALL").is_some();
     let count = if all { count } else { count.div_ceil(SEED_DIVISOR) };
-    for seed in fixed_seed.map_or(0..count, |seed| seed..seed + 1) {
+    for seed in fixed_seed.map_or(random::seeds(0..count), |seed| seed..seed + 1) {
         let mut world = make(seed);
         run_world(seed, &mut world, &schedule, || {});
     }

@@ -61,7 +61,7 @@ fn run_many(make: fn(u64) -> World, regressions: &[u64]) {
         Some(seed) => (seed, 1),
         None => (
             number("PAIR_BASE").unwrap_or(0),
-            number("PAIR_SCHEDULES").unwrap_or(DEFAULT_SCHEDULES),
+            number("PAIR_SCHEDULES").unwrap_or(random::seeds(0..DEFAULT_SCHEDULES).end),
         ),
     };
     let tally = run(make, base, count);

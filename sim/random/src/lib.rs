@@ -1,5 +1,17 @@
 //! A seeded random number generator that produces the same sequence on every machine.
 
+use std::ops::Range;
+
+/// Returns the seeds that a test should run: the first eighth, or all of them if
+/// `HOLDFAST_ALL_SEEDS` is set, as in `scripts/test --lab`.
+#[must_use]
+pub fn seeds(all: Range<u64>) -> Range<u64> {
+    if std::env::var_os("HOLDFAST_ALL_SEEDS").is_some() {
+        return all;
+    }
+    all.start..all.start + (all.end - all.start).div_ceil(8)
+}
+
 /// The SplitMix64 generator, which is small, fast and good enough for fault injection.
 #[derive(Clone, Debug)]
 pub struct Random(pub u64);

@@ -254,7 +254,7 @@ impl World {
 
 fn for_seeds(count: u64, schedule: impl Fn(&mut World)) {
     let fixed_seed = std::env::var("VOTER_SEED").ok().and_then(|seed| seed.parse().ok());
-    for seed in fixed_seed.map_or(0..count, |seed| seed..seed + 1) {
+    for seed in fixed_seed.map_or(random::seeds(0..count), |seed| seed..seed + 1) {
         let mut world = World::new(seed);
         let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
             schedule(&mut world);

@@ -3,6 +3,8 @@
 use std::process::{Child, Command, ExitStatus};
 use std::time::{Duration, Instant};
 
+use tempfile::NamedTempFile;
+
 const ROLE: &str = "DPDK_TEST_ROLE";
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -15,6 +17,7 @@ pub fn role() -> Option<String> {
 pub struct TestProcess {
     name: String,
     child: Child,
+    log: NamedTempFile,
 }
 
 impl TestProcess {
@@ -34,8 +37,12 @@ impl TestProcess {
             }
             None => Command::new(exe),
         };
+
+        let log = NamedTempFile::new().unwrap();
+        let output = || log.as_file().try_clone().unwrap();
+        command.stdout(output()).stderr(output());
         let child = command.args(arguments).env(ROLE, role).spawn().unwrap();
-        Self { name: format!("{test} as {role}"), child }
+        Self { name: format!("{test} as {role}"), child, log }
     }
 
     /// Waits for the process to exit, and asserts that it succeeded.
@@ -56,6 +63,11 @@ impl Drop for TestProcess {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
+
+        // The test harness shows this only if the test fails.
+        let output = std::fs::read(self.log.path()).unwrap_or_default();
+        println!("{}", String::from_utf8_lossy(&output));
+
         // EAL would remove its runtime files only on the next start with this prefix, which is never reused.
         let _ = std::fs::remove_dir_all(format!("/var/run/dpdk/hf-t-{}", self.child.id()));
     }

@@ -64,7 +64,7 @@ fn tapped_uploads_stay_off_the_link_until_the_switch_stops_flooding() {
 
 #[test]
 fn all_data_survives_primary_failure_at_any_time() {
-    for seed in 0..30 {
+    for seed in random::seeds(0..30) {
         let mut world = flooded(seed, 2, [1, 1]);
         survive_kill(&mut world, 0, 20_000, seed);
     }
@@ -72,7 +72,7 @@ fn all_data_survives_primary_failure_at_any_time() {
 
 #[test]
 fn all_data_survives_primary_failure_on_lossy_network() {
-    for seed in 1000..1025 {
+    for seed in random::seeds(1000..1025) {
         let mut world = flooded(seed, 1, [1, 1]);
         world.make_lossy();
         survive_kill(&mut world, 0, 300_000, seed);
@@ -174,7 +174,7 @@ fn logged_frames_are_not_reinjected() {
 
 #[test]
 fn small_buffer_keeps_newest_frames_without_data_loss() {
-    for seed in 4000..4010 {
+    for seed in random::seeds(4000..4010) {
         let ingress = Ingress::Flood(FloodLimits { frames: 8, ..BUFFER_LIMITS });
         let mut world = with_ingress(seed, 2, [1, 1], ingress);
         start_all(&mut world);
@@ -188,7 +188,7 @@ fn small_buffer_keeps_newest_frames_without_data_loss() {
 
 #[test]
 fn all_data_survives_successive_failures_of_both_nodes() {
-    for seed in 6000..6010 {
+    for seed in random::seeds(6000..6010) {
         let mut world = flooded(seed, 2, [1, 1]);
         start_all(&mut world);
         world.run_up_to(20_000);

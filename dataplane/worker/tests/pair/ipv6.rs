@@ -39,7 +39,7 @@ fn healthy_pair_delivers_all_data() {
 
 #[test]
 fn all_data_survives_primary_failure_at_any_time() {
-    for seed in 100..160 {
+    for seed in random::seeds(100..160) {
         let mut world = World::new(seed, 2);
         start_all(&mut world);
         world.run_up_to(20_000);
@@ -51,7 +51,7 @@ fn all_data_survives_primary_failure_at_any_time() {
 
 #[test]
 fn all_data_survives_primary_failure_on_lossy_network() {
-    for seed in 1100..1140 {
+    for seed in random::seeds(1100..1140) {
         let mut world = World::new(seed, 1);
         world.make_lossy();
         start_all(&mut world);
@@ -118,7 +118,7 @@ fn ipv6_log_datagrams_fit_the_mtu_and_have_checksums() {
 
 #[test]
 fn log_over_ipv6_tolerates_a_lossy_link() {
-    for seed in 2100..2120 {
+    for seed in random::seeds(2100..2120) {
         let mut world = without_ipv4(seed, [2, 1]);
         let link_loss = 10 + world.random.below(200);
         world.impairments(Impairments { link_loss, lan_loss: 10, ..LOSSY });

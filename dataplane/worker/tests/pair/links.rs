@@ -126,7 +126,7 @@ fn nodes_may_use_different_links() {
 
 #[test]
 fn flapping_links_lose_no_data() {
-    for seed in 100..106 {
+    for seed in random::seeds(100..106) {
         let mut world = cluster(seed, 2);
         start_all(&mut world);
         let mut link = Link::First;

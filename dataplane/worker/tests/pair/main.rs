@@ -97,7 +97,7 @@ fn healthy_pair_delivers_all_data() {
 
 #[test]
 fn all_data_survives_primary_failure_at_any_time() {
-    for seed in 0..120 {
+    for seed in random::seeds(0..120) {
         let mut world = World::new(seed, 2);
         survive_kill(&mut world, 0, 20_000, seed);
     }
@@ -105,7 +105,7 @@ fn all_data_survives_primary_failure_at_any_time() {
 
 #[test]
 fn all_data_survives_primary_failure_on_lossy_network() {
-    for seed in 1000..1100 {
+    for seed in random::seeds(1000..1100) {
         let mut world = World::new(seed, 1);
         world.make_lossy();
         survive_kill(&mut world, 0, 300_000, seed);
@@ -114,7 +114,7 @@ fn all_data_survives_primary_failure_on_lossy_network() {
 
 #[test]
 fn all_data_survives_backup_failure() {
-    for seed in 2000..2040 {
+    for seed in random::seeds(2000..2040) {
         let mut world = World::new(seed, 1);
         survive_kill(&mut world, 1, 20_000, seed);
     }
@@ -209,7 +209,7 @@ fn new_connections_wait_for_the_takeover() {
 
 #[test]
 fn failover_pause_is_close_to_the_detection_timeout() {
-    for seed in 5000..5020 {
+    for seed in random::seeds(5000..5020) {
         let mut world = World::new(seed, 1);
         start_all(&mut world);
         world.run_up_to(15_000);

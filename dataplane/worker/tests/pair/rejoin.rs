@@ -32,7 +32,7 @@ fn survive_both(seed: u64, workers: [u16; 2], rejoin_workers: u16, impairments: 
 
 #[test]
 fn all_data_survives_successive_failures_of_both_nodes() {
-    for seed in 0..40 {
+    for seed in random::seeds(0..40) {
         survive_both(seed, [1, 1], 1, Impairments::default());
     }
 }
@@ -48,7 +48,7 @@ fn node_can_rejoin_with_a_different_worker_count() {
 
 #[test]
 fn state_transfer_tolerates_a_lossy_network() {
-    for seed in 200..220 {
+    for seed in random::seeds(200..220) {
         survive_both(seed, [1, 1], 1, LOSSY);
     }
 }
@@ -69,7 +69,7 @@ fn digests_match_after_state_transfer() {
 
 #[test]
 fn failure_of_a_joining_node_does_not_affect_clients() {
-    for seed in 400..440 {
+    for seed in random::seeds(400..440) {
         let mut world = World::new(seed, 2);
         start_all(&mut world);
         world.run_for(5_000);

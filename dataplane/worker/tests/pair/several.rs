@@ -155,7 +155,7 @@ fn joiner_is_not_in_sync_until_it_covers_released_packets() {
 #[test]
 fn node_that_joined_as_second_backup_takes_over() {
     let all_workers = [[1, 1, 1], [2, 1, 2], [1, 3, 2], [3, 1, 2]];
-    for seed in 940..960 {
+    for seed in random::seeds(940..960) {
         let workers = all_workers[seed as usize % 4];
         let mut world = cluster(seed, 2, &workers, &[1]);
         if seed % 3 == 0 {
@@ -201,7 +201,7 @@ fn states_match_after_a_second_backup_joins() {
 
 #[test]
 fn failure_of_a_joining_node_does_not_delay_packets() {
-    for seed in 980..990 {
+    for seed in random::seeds(980..990) {
         let mut world = under_load(seed, &[1]);
         start_joining(&world, &[1, 1, 1], Epoch(2));
         world.run_up_to(2_000);

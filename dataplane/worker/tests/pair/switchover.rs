@@ -68,14 +68,14 @@ fn repeated_switchovers_work_with_several_workers() {
 
 #[test]
 fn repeated_switchovers_tolerate_a_lossy_network() {
-    for seed in 200..220 {
+    for seed in random::seeds(200..220) {
         switch_back_and_forth(seed, [1, 1], LOSSY);
     }
 }
 
 #[test]
 fn switchover_pause_is_a_few_link_round_trips() {
-    for seed in 300..320 {
+    for seed in random::seeds(300..320) {
         let mut world = World::new(seed, 2);
         start_all(&mut world);
         world.run_up_to(8_000);
@@ -89,7 +89,7 @@ fn switchover_pause_is_a_few_link_round_trips() {
 
 #[test]
 fn all_data_survives_node_failure_during_switchover() {
-    for seed in 400..460 {
+    for seed in random::seeds(400..460) {
         let mut world = World::new(seed, 2);
         start_all(&mut world);
         world.run_up_to(8_000);
@@ -104,7 +104,7 @@ fn all_data_survives_node_failure_during_switchover() {
 
 #[test]
 fn old_primary_takes_over_if_its_successor_fails() {
-    for seed in 600..620 {
+    for seed in random::seeds(600..620) {
         let mut world = World::new(seed, 2);
         start_all(&mut world);
         world.run_up_to(8_000);
@@ -118,7 +118,7 @@ fn old_primary_takes_over_if_its_successor_fails() {
 
 #[test]
 fn clients_connect_without_delay_during_switchover() {
-    for seed in 700..720 {
+    for seed in random::seeds(700..720) {
         let mut world = World::new(seed, 2);
         world.begin_switchover(0);
         world.run_up_to(300);
