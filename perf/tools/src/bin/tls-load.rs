@@ -10,7 +10,6 @@ use anyhow::{Context, ensure};
 use clap::{Parser, ValueEnum};
 use rustls::client::Resumption;
 use rustls::crypto::ring::{cipher_suite, default_provider, kx_group};
-use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, Error, SignatureScheme};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
