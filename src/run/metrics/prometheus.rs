@@ -222,7 +222,7 @@ fn node(status: &Status, metrics: &mut Metrics) {
     }
 
     let stalls = member.counters.own_stalls as f64;
-    let help = "Number of times the poll loop stalled for longer than the detection timeout.";
+    let help = "Number of times the poll loop stalled for longer than the detection timeout minus two heartbeat intervals.";
     metrics.add("counter", "own_stalls_total", help, &[], stalls);
 }
 

@@ -75,8 +75,7 @@ impl<N: Nic> Io<N> {
         let (reply_from, target_mac) = if service && serving {
             (ownership.source, ownership.vmac)
         } else if !service && (!silent || port.net.is_peer(source)) {
-            // Silencing only protects the service. Peers must still be able to send us the current
-            // epoch.
+            // A silenced node still replies to its peers, so that they can send it the current epoch.
             (port.local.mac, port.local.mac)
         } else {
             return;

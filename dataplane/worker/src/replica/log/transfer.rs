@@ -137,7 +137,8 @@ impl TokenBucket {
 
 impl StateTransfer {
     /// Sends as much as the rate limit and the log space allow, and returns the number of shards completed. Takes at
-    /// most one snapshot per call. If `unthrottled` is set, no node is active and the rate limit does not apply.
+    /// most one snapshot per call. `unthrottled` is set once stepping has stopped for a switchover.
+    /// Clients are then waiting, so the rate limit does not apply.
     /// `parts` returns a slot's shard number, its shard, and the flag that requests a step. `target` is the peer's
     /// configuration if it differs; the transfer fails if a shard does not fit it.
     pub fn send<S>(
@@ -168,7 +169,7 @@ impl StateTransfer {
                 if took_snapshot {
                     break;
                 }
-                // While no node is active, shards are not stepped, so their time cannot be updated.
+                // Once stepping has stopped for a switchover, a shard's time cannot be updated.
                 if !unthrottled && shard.now() < now {
                     *needs_time_step = true;
                     break;
