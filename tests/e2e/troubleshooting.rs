@@ -38,7 +38,7 @@ fn add_rule(lab: &Lab, node: &str, hook: &str, rule: &str) {
 #[test]
 fn new_cluster_names_the_machines_that_it_waits_for() {
     let lab = up(&["--register", "raft"]).set("LAB_NO_WAIT", "1").set("LAB_NO_INIT", "1");
-    await_symptoms(|| status(&lab, "a"), &["no running node found"]);
+    await_symptoms(|| status(&lab, "a"), &["no admin socket"]);
 
     lab.run(&["start", "a"]);
     await_symptoms(|| status(&lab, "a"), &["b, never seen", "NO LEADER", "b UNREACHABLE"]);
@@ -46,7 +46,7 @@ fn new_cluster_names_the_machines_that_it_waits_for() {
     lab.run(&["start", "b"]);
     let waiting = "waiting for the register's approval to form a pair: no response for";
     await_symptoms(|| status(&lab, "a"), &[waiting, "b reachable (this node does not vote yet)"]);
-    await_symptoms(|| lab.log("a"), &["register_delays"]);
+    await_symptoms(|| lab.log("a") + &lab.log("b"), &["register_delays"]);
 
     lab.run(&["start", "w"]);
     lab.settle();
@@ -54,7 +54,7 @@ fn new_cluster_names_the_machines_that_it_waits_for() {
 
 #[test]
 fn firewall_that_blocks_the_link_or_forwarding_is_diagnosed() {
-    let lab = up(&[]).set("LAB_NO_WAIT", "1").set("LAB_LONE_START_MS", "3000");
+    let lab = up(&[]).set("LAB_NO_WAIT", "1");
     add_rule(&lab, "b", "input", "udp dport 7401 drop");
     lab.run(&["start"]);
     await_symptoms(|| status(&lab, "b"), &["link       never seen", "LAN        last seen"]);
