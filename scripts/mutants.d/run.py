@@ -93,7 +93,7 @@ def failure(sim: Path, mutant: str, arguments: list[str], check: str) -> tuple[s
 
 
 def is_caught(sim: Path, mutant: str, entry: dict[str, str], worlds: int) -> bool:
-    """Tries the recorded seed first, then the seeds that scripts/test runs."""
+    """Tries the recorded seed first, then the seeds of scripts/test --lab."""
     check = entry.get("check", "")
     found = failure(sim, mutant, ["--seed", *entry["seed"].split()], check)
     found = found or failure(sim, mutant, ["--seeds", str(worlds)], check)
