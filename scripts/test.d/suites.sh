@@ -158,6 +158,8 @@ suite_recipes() {
 }
 
 suite_measurements() {
+    # These scripts set other timers that suit the lab's default timeout.
+    local -x LAB_DETECTION_MS=50
     build_optimized
     check_optimized goodput --runs 1 --seconds 2 --rtt 20 --loss 1 --lab-loss 1
     check_optimized commit-rules --runs 1 --seconds 1 --delays 50
