@@ -59,8 +59,8 @@ impl ForwardContext<'_> {
             ForwardChange::Ended => self.remove(id, change),
             ForwardChange::Unanswered => self.fail(id, change),
             ForwardChange::Refused | ForwardChange::PortInUse | ForwardChange::NextRound => {
-                if self.retry(id, change).is_none() {
-                    self.fail(id, change);
+                if let Err(reason) = self.retry(id, change) {
+                    self.fail(id, reason);
                 }
             }
         }
@@ -82,6 +82,7 @@ impl ForwardContext<'_> {
             return;
         };
         connection.half_open = false;
+        connection.is_paused = false;
         let Forwarded { service, pool, index, .. } = *connection;
         self.base.usage.establish_forwarded(service);
         let account = self.table.account_mut(id);
@@ -99,7 +100,8 @@ impl ForwardContext<'_> {
         if let Some(counts) = pool.backend(old.index) {
             counts.connections -= 1;
         }
-        if matches!(change, Refused | Unanswered | NextRound) {
+        // The failure that led to a pause has already been counted.
+        if matches!(change, Refused | Unanswered | NextRound) && !old.is_paused {
             pool.refused(old.index, self.base.now);
         }
         self.relays().wake_first(old.pool.into());
@@ -111,25 +113,37 @@ impl ForwardContext<'_> {
             return;
         };
         let old = *connection;
-        (connection.closed, connection.half_open) = (true, false);
+        connection.closed = true;
+        connection.half_open = false;
+        connection.is_paused = false;
         self.leave_backend(&old, change);
         self.table.account_mut(id).active_at = self.base.now;
-        // The client of a direct connection may still be receiving data, so the end is logged only on removal.
-        if !(old.direct && change == ForwardChange::Closed) {
+
+        if change != ForwardChange::Closed || !self.logs_end_on_removal(id) {
             self.log_end(id, &old, change);
         }
+
         let service = self.base.files.current_version(old.service);
         let source = Some(old.client.remote.addr);
         self.base.group.release_client(self.base.config, service, source);
         self.base.usage.remove_connection(self.base.config, old.service, source, old.half_open);
     }
 
-    fn remove(&mut self, id: u32, change: ForwardChange) {
+    pub(super) fn remove(&mut self, id: u32, change: ForwardChange) {
         match self.table.get(id).copied() {
-            Some(old) if old.closed && old.direct => self.log_end(id, &old, ForwardChange::Ended),
+            Some(old) if self.logs_end_on_removal(id) => {
+                self.log_end(id, &old, ForwardChange::Ended)
+            }
             _ => self.close(id, change),
         }
         self.table.remove(id);
+    }
+
+    /// Returns whether a closed connection has not been logged yet, because its last report may
+    /// still arrive. The client of a direct connection may even be receiving data.
+    fn logs_end_on_removal(&self, id: u32) -> bool {
+        self.table.get(id).is_some_and(|entry| entry.closed && entry.direct)
+            || self.table.is_aborted(id)
     }
 
     /// Logs the end of a connection, unless its client abandoned the handshake.
@@ -158,16 +172,24 @@ impl ForwardContext<'_> {
         self.base.end_log.record(self.base.config, old.service, ended);
     }
 
-    /// Removes the connections that a command `ends`.
+    /// Terminates the connections that a command `ends`. If the primary tracks them, they remain in
+    /// the table until it has reset their endpoints, so that a takeover loses no RST.
     pub fn end_matching(&mut self, ends: impl Fn(&Forwarded, &[Pool]) -> bool) {
+        let keeps_entries = self.table.lets_clients_wait(self.base.shared.revision);
+        let change = if keeps_entries { ForwardChange::Closed } else { ForwardChange::Ended };
+
         for id in 0..self.table.all().len() as u32 {
-            if let Some(connection) = self.table.get(id).filter(|it| ends(it, self.pools)) {
-                if !connection.closed {
-                    let sum = &mut self.table.account_mut(id).sum;
-                    sum.why = sum.why.or(Why::Ordered);
-                }
-                self.apply(id, ForwardChange::Ended);
+            let Some(connection) = self.table.get(id).filter(|entry| ends(entry, self.pools))
+            else {
+                continue;
+            };
+            if keeps_entries {
+                self.table.account_mut(id).sum.why = Why::Ordered;
+            } else if !connection.closed {
+                let sum = &mut self.table.account_mut(id).sum;
+                sum.why = sum.why.or(Why::Ordered);
             }
+            self.apply(id, change);
         }
     }
 }

@@ -24,6 +24,8 @@
 mod changes;
 mod context;
 mod opening;
+mod queued;
+mod retry;
 mod syn;
 mod table;
 
@@ -37,8 +39,9 @@ use arrayvec::ArrayVec;
 
 use crate::addr::Flow;
 use crate::group::PoolUpdate;
-use crate::pool::Pool;
+use crate::pool::{Attempt, Pool, RetryRules};
 use crate::relay::ServerOrder;
+use crate::retired::Files;
 use crate::seq::SeqNumber;
 use crate::service::relay::Why;
 use crate::settings::{ProxyHeader, Settings};
@@ -55,11 +58,12 @@ pub struct Forwarded {
     pub server: Flow,
     pub(crate) service: u16,
     pub(crate) pool: u16,
-    /// Index of the current backend. `first` is the index of the first backend tried.
+    /// Index of the current backend.
     pub(crate) index: u16,
-    pub(crate) first: u16,
-    /// Number of backends tried.
-    pub(crate) tries: u8,
+    pub(crate) attempt: Attempt,
+    /// Whether the current backend has failed, and the connection is waiting for the next round of
+    /// attempts. Snapshots store this in a section.
+    pub(crate) is_paused: bool,
     pub(crate) half_open: bool,
     /// Whether the connection has ended, or is direct and its client has sent a FIN. A closed connection does not count
     /// against any limit, but its packets are still forwarded.
@@ -132,8 +136,10 @@ impl Forwarded {
     pub(crate) fn save(&self, out: &mut Writer<'_>) {
         out.flow(&self.client);
         out.flow(&self.server);
-        [self.service, self.pool, self.index, self.first].iter().for_each(|&index| out.u16(index));
-        out.u8(self.tries);
+        for index in [self.service, self.pool, self.index, self.attempt.first] {
+            out.u16(index);
+        }
+        out.u8(self.attempt.stored_tries());
         [self.half_open, self.closed, self.direct].iter().for_each(|&flag| out.bool(flag));
         out.u8(self.header as u8);
         out.u32(self.first_byte.0);
@@ -146,8 +152,11 @@ impl Forwarded {
             service: input.u16("forwarded connection service index")?,
             pool: input.u16("forwarded connection pool index")?,
             index: input.u16("forwarded connection backend index")?,
-            first: input.u16("forwarded connection first backend index")?,
-            tries: input.u8("forwarded connection attempt count")?,
+            attempt: Attempt::from_stored(
+                input.u16("forwarded connection first backend index")?,
+                input.u8("forwarded connection attempt count")?,
+            ),
+            is_paused: false,
             half_open: input.bool("forwarded connection half-open flag")?,
             closed: input.bool("forwarded connection closed flag")?,
             direct: input.bool("forwarded connection direct flag")?,
@@ -167,18 +176,32 @@ impl Forwarded {
         endpoints.iter().all(|endpoint| endpoint.addr.is_same_version(&client.local.addr))
             && (service == REMOVED || usize::from(service) < config.services.len())
             && client != backend
-            && self.tries > 0
+            && self.attempt.has_tried()
             && !(self.closed && self.half_open)
     }
 
-    /// Returns the backend to try if the current one refuses the connection.
-    pub(crate) fn next_backend(&self, pools: &[Pool], retries: Option<u8>) -> Option<u16> {
-        let pool = pools.get(usize::from(self.pool)).filter(|it| it.writer.is_none())?;
-        pool.next_in_round(retries, self.first, self.tries).backend()
+    /// Returns the rules of the connection's pool as they were when its client arrived.
+    pub(crate) fn retry_rules(
+        &self,
+        config: &Settings,
+        files: &Files,
+        revision: u8,
+    ) -> Option<RetryRules> {
+        let current = config.pools.get(usize::from(self.pool))?;
+        let kept = files.kept_pool(self.service, self.pool.into()).filter(|_| revision >= 2);
+        Some(RetryRules::of(kept.map_or(current, |kept| kept)))
+    }
+
+    /// Returns whether the current round has another backend that can take the connection.
+    pub(crate) fn has_next_backend(&self, pools: &[Pool], rules: RetryRules) -> bool {
+        let pool = pools.get(usize::from(self.pool)).filter(|pool| pool.writer.is_none());
+        pool.is_some_and(|pool| pool.next_in_round(self.attempt, rules).backend().is_some())
     }
 
     pub(crate) fn is_ended_by(&self, command: &ServerOrder, pools: &[Pool]) -> bool {
-        self.may_be_open() && command.terminates(pools, self.pool.into(), self.index)
+        self.may_be_open()
+            && !self.is_paused
+            && command.terminates(pools, self.pool.into(), self.index)
     }
 
     /// Returns whether `update` terminates this connection.

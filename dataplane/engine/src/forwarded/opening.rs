@@ -1,11 +1,11 @@
 //! The choice of a backend and a source port for a forwarded client.
 
-use super::{ForwardChange, ForwardContext, Forwarded};
+use super::{ForwardContext, Forwarded};
 use crate::addr::{Addr, Endpoint, Flow};
 use crate::egress::Egress;
 use crate::group::Priority;
-use crate::pool::{Choice, Pool};
-use crate::relay::port_stride;
+use crate::pool::{Attempt, Decision, RetryRules, Situation, Trigger};
+use crate::relay::Applicant;
 use crate::tcp::validate::is_initial_syn;
 use crate::wire::segment::Segment;
 
@@ -60,7 +60,7 @@ impl ForwardContext<'_> {
         let is_syn = is_initial_syn(segment) && segment.flow == connection.client;
         // Any other SYN would open a connection on the backend that does not match this entry.
         let is_pending = connection.half_open && segment.seq + 1 == connection.first_byte;
-        if is_syn && is_pending && *budget > 0 {
+        if is_syn && is_pending && !connection.is_paused && *budget > 0 {
             *budget -= 1;
             self.send_syn(segment, connection, egress);
         } else {
@@ -74,57 +74,80 @@ impl ForwardContext<'_> {
         service: u16,
         pool: u16,
     ) -> Result<Forwarded, NotForwarded> {
-        let (config, client) = (self.base.config, syn.flow);
-        let (pool_index, client_addr) = (usize::from(pool), client.remote.addr);
-        let backlog_full = self.base.usage.services()[usize::from(service)].half_open
+        let config = self.base.config;
+        let client = syn.flow;
+        let pool_index = usize::from(pool);
+        let settings = &config.pools[pool_index];
+
+        let is_backlog_full = self.base.usage.services()[usize::from(service)].half_open
             >= config.services[usize::from(service)].backlog;
-        let needs_relay = backlog_full
+        let needs_relay = is_backlog_full
             || self.relays.has_queue(pool_index)
-            || !self.has_ip_version_of(pool_index, &client_addr);
-        if needs_relay && config.pools[pool_index].can_relay() {
+            || !self.has_ip_version_of(pool_index, &client.remote.addr);
+        if needs_relay && settings.can_relay() {
             return Err(NotForwarded::Relayed);
         }
-        let now = self.base.now;
-        let choice = self.relays().select_backend(pool_index, Priority::InTurn, |backends| {
-            backends.choose(&config.pools[pool_index], &config.isn_key, client_addr, now)
-        });
-        let backend_index = match choice {
-            Choice::Backend(backend_index) => backend_index,
-            Choice::Full if !config.pools[pool_index].can_relay() => {
-                // The client cannot be queued, so count it like a relayed client of a pool without a queue.
-                self.pools[pool_index].counts.queued += 1;
-                self.pools[pool_index].counts.queue_timeouts += 1;
-                return Err(NotForwarded::Limit);
-            }
-            Choice::Full => return Err(NotForwarded::Relayed),
-            Choice::Unavailable => {
-                self.pools[pool_index].counts.no_backend += 1;
-                return Err(NotForwarded::NoBackend);
-            }
-        };
+
+        let (selected, attempt) = self.first_backend(pool_index, client.remote.addr)?;
         self.pools[pool_index].counts.opened += 1;
-        let Some(backend) = self.flow_to_backend(&client, pool_index, backend_index) else {
+        let Some((index, server)) = self.flow_to_backend(&client, pool_index, selected) else {
             self.pools[pool_index].counts.no_port += 1;
             return Err(NotForwarded::NoBackend);
         };
+
         let connection = Forwarded {
             client,
-            server: backend,
+            server,
             service,
             pool,
-            index: backend_index,
-            first: backend_index,
-            tries: 1,
+            index,
+            attempt,
+            is_paused: false,
             half_open: true,
             closed: false,
-            direct: config.pools[pool_index].is_direct(),
-            header: config.pools[pool_index].proxy_header,
+            direct: settings.is_direct(),
+            header: settings.proxy_header,
             first_byte: syn.seq + 1,
         };
         let id = self.table.insert(connection, self.base.now).ok_or(NotForwarded::Limit)?;
-        self.base.usage.add_connection(config, service, Some(client_addr), true);
+        self.base.usage.add_connection(config, service, Some(client.remote.addr), true);
         self.record_backend(id, &connection);
         Ok(connection)
+    }
+
+    fn first_backend(&mut self, pool: usize, addr: Addr) -> Result<(u16, Attempt), NotForwarded> {
+        let settings = &self.base.config.pools[pool];
+        let applicant = Applicant {
+            pool,
+            addr,
+            last_backend: None,
+            priority: Priority::InTurn,
+            is_stateful: false,
+        };
+        let situation = Situation {
+            trigger: Trigger::NeedsBackend,
+            rules: RetryRules::of(settings),
+            elapsed_us: 0,
+            is_failing_over: false,
+        };
+        let decision = Attempt::default()
+            .decide(situation, |selection| self.relays().select_for(&applicant, selection));
+
+        let counts = &mut self.pools[pool].counts;
+        match decision {
+            Decision::Connect { backend, attempt, .. } => Ok((backend, attempt)),
+            Decision::Queue if settings.can_relay() => Err(NotForwarded::Relayed),
+            Decision::Queue => {
+                // This is counted like a relayed client of a pool without a queue.
+                counts.queued += 1;
+                counts.queue_timeouts += 1;
+                Err(NotForwarded::Limit)
+            }
+            Decision::Pause { .. } | Decision::Fail => {
+                counts.no_backend += 1;
+                Err(NotForwarded::NoBackend)
+            }
+        }
     }
 
     /// Returns whether all backends of a pool whose addresses are known use the client's IP version.
@@ -133,20 +156,28 @@ impl ForwardContext<'_> {
         known.all(|backend| backend.is_same_version(client))
     }
 
-    /// Returns an unused flow to a backend for the given client.
-    fn flow_to_backend(&mut self, client: &Flow, pool: usize, index: u16) -> Option<Flow> {
+    /// Returns the `selected` backend or a substitute, and an unused flow to it.
+    pub(super) fn flow_to_backend(
+        &mut self,
+        client: &Flow,
+        pool: usize,
+        selected: u16,
+    ) -> Option<(u16, Flow)> {
         let settings = &self.base.config.pools[pool];
-        let flow = if settings.is_direct() {
-            let backend = self.pools[pool].endpoint(settings, index.into())?;
-            Flow { local: client.remote, remote: Endpoint::new(backend.addr, client.local.port) }
+        let (index, flow) = if settings.is_direct() {
+            let backend = self.pools[pool].endpoint(settings, selected.into())?;
+            let remote = Endpoint::new(backend.addr, client.local.port);
+            (selected, Flow { local: client.remote, remote })
         } else {
-            self.relays().free_flow(client.local, pool, index)?.0
+            self.relays().open_or_substitute(pool, selected, |relays, backend| {
+                Some(relays.free_flow(client.local, pool, backend)?.0)
+            })?
         };
-        Some(flow).filter(|flow| flow.remote.addr.is_same_version(&client.remote.addr))
+        flow.remote.addr.is_same_version(&client.remote.addr).then_some((index, flow))
     }
 
     /// Adds a connection to its backend's counters, and folds the choice of backend and port into the digest.
-    fn record_backend(&mut self, id: u32, connection: &Forwarded) {
+    pub(super) fn record_backend(&mut self, id: u32, connection: &Forwarded) {
         if let Some(counts) = self.pools[usize::from(connection.pool)].backend(connection.index) {
             counts.opened += 1;
             counts.connections += 1;
@@ -157,53 +188,5 @@ impl ForwardContext<'_> {
         let addr = u32::from_be_bytes([a, b, c, d]);
         let packed = u64::from(addr) << 32 | u64::from(ports);
         self.base.shared.digest.fold_all(&[id.into(), packed]);
-    }
-
-    /// Moves a half-open connection to another backend or source port. Returns `None` if none is available.
-    pub(super) fn retry(&mut self, id: u32, change: ForwardChange) -> Option<()> {
-        let old = *self.table.get(id).filter(|entry| !entry.closed)?;
-        let (config, pool_index) = (self.base.config, usize::from(old.pool));
-        let (client, now) = (old.client.remote.addr, self.base.now);
-        let retries = config.pools.get(pool_index).and_then(|pool| pool.counted_retries());
-        // If all backends are full, the connection can stay on its current one, where it is still counted.
-        let or_current = |choice: Choice| {
-            if choice == Choice::Full { Some(old.index) } else { choice.backend() }
-        };
-        let (backend_index, first, tries) = match change {
-            ForwardChange::Refused => {
-                old.next_backend(self.pools, retries)?;
-                let next =
-                    |backends: &mut Pool| backends.next_in_round(retries, old.first, old.tries);
-                let choice = self.relays().select_backend(pool_index, Priority::Immediate, next);
-                (or_current(choice)?, old.first, old.tries + 1)
-            }
-            ForwardChange::NextRound => {
-                let choice =
-                    self.relays().select_backend(pool_index, Priority::Immediate, |backends| {
-                        backends.stay_with(Some(old.index)).unwrap_or_else(|| {
-                            backends.choose(&config.pools[pool_index], &config.isn_key, client, now)
-                        })
-                    });
-                let backend_index = or_current(choice)?;
-                (backend_index, backend_index, retries.map_or(1, |_| old.tries.saturating_add(1)))
-            }
-            _ => (old.index, old.first, old.tries),
-        };
-        let pool = self.pools.get_mut(pool_index)?;
-        if change == ForwardChange::PortInUse {
-            // Ports are allocated sequentially, so the following ports are probably in the same state.
-            let ports = self.division.halves_of(self.index, config.shards).count;
-            pool.backend(backend_index)?;
-            pool.next_port(backend_index, ports, port_stride(ports));
-        }
-        let backend = self.flow_to_backend(&old.client, pool_index, backend_index)?;
-        let connection = Forwarded { server: backend, index: backend_index, first, tries, ..old };
-        self.leave_backend(&old, change);
-        self.table.replace(id, connection);
-        let counts = &mut self.pools[usize::from(old.pool)].counts;
-        counts.opened += 1;
-        counts.retried += 1;
-        self.record_backend(id, &connection);
-        Some(())
     }
 }

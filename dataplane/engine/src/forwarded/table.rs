@@ -1,5 +1,6 @@
 //! The table of a shard's forwarded connections, indexed by ID and by the client-side and backend-side flows.
 
+use super::queued::QueuedClients;
 use super::{Account, Forwarded, Origin, REMOVED};
 use crate::addr::{Addr, Flow};
 use crate::connections::{Refusal, Usage};
@@ -7,6 +8,7 @@ use crate::hash::flow_hash;
 use crate::pool::Pool;
 use crate::renumbering::PoolMap;
 use crate::retired::Files;
+use crate::service::relay::Why;
 use crate::settings::Settings;
 use crate::snapshot::{Reader, SnapshotError, Writer};
 use crate::table::FlowTable;
@@ -23,6 +25,9 @@ pub(crate) struct ForwardTable {
     capacity: usize,
     /// Maps the client-side flow to `2 * id` and the backend-side flow to `2 * id + 1`.
     flows: FlowTable,
+    pub queued: QueuedClients,
+    /// See [`Shard::let_forwarded_wait`](crate::shard::Shard::let_forwarded_wait).
+    pub has_tracker: bool,
 }
 
 impl ForwardTable {
@@ -39,11 +44,31 @@ impl ForwardTable {
             vacant: Vec::with_capacity(capacity),
             capacity,
             flows: FlowTable::with_capacity(2 * capacity, isn::table_secret(&config.isn_key)),
+            queued: QueuedClients::default(),
+            has_tracker: false,
         }
     }
 
     pub fn capacity(&self) -> usize {
         self.capacity
+    }
+
+    /// Returns whether connections may be paused, queued or aborted instead of being removed.
+    pub fn lets_clients_wait(&self, revision: u8) -> bool {
+        self.has_tracker && revision >= 2
+    }
+
+    /// Returns whether a command has terminated a connection. An earlier release sees it as closed.
+    pub fn is_aborted(&self, id: u32) -> bool {
+        self.get(id).is_some_and(|entry| entry.closed) && self.account(id).sum.why == Why::Ordered
+    }
+
+    /// Discards the state that revision 1 lacks. The connections resume with their last backend.
+    pub fn end_waits(&mut self) {
+        self.queued.clear();
+        for connection in self.connections.iter_mut().flatten() {
+            connection.is_paused = false;
+        }
     }
 
     pub fn memory_bytes(&self) -> usize {
@@ -159,6 +184,11 @@ impl ForwardTable {
         Some(connection)
     }
 
+    /// Like [`replace`](Self::replace), for a connection whose flows are unchanged.
+    pub fn update(&mut self, id: u32, connection: Forwarded) {
+        self.connections[id as usize] = Some(connection);
+    }
+
     pub fn replace(&mut self, id: u32, connection: Forwarded) {
         self.take(id);
         self.put(id, connection);
@@ -173,8 +203,9 @@ impl ForwardTable {
     /// Updates each connection's service index after a reload. Allocates the table if forwarding was just enabled.
     pub fn reload(&mut self, services: &[Option<u16>], new: &Settings) {
         if self.capacity == 0 {
-            *self = ForwardTable::new(new);
+            *self = ForwardTable { has_tracker: self.has_tracker, ..ForwardTable::new(new) };
         }
+        self.queued.clear();
         for connection in self.connections.iter_mut().flatten() {
             let service = services.get(usize::from(connection.service));
             connection.service = service.copied().flatten().unwrap_or(REMOVED);
@@ -198,7 +229,7 @@ impl ForwardTable {
         for connection in self.connections.iter_mut().flatten() {
             let pool = old_to_new.get(connection.pool.into());
             let renumber = |backend| pool.and_then(|pool| pool.backend(backend)).unwrap_or(REMOVED);
-            connection.first = renumber(connection.first);
+            connection.attempt.first = renumber(connection.attempt.first);
             connection.index = renumber(connection.index);
             connection.pool =
                 pool.and_then(|pool| u16::try_from(pool.index).ok()).unwrap_or(REMOVED);
@@ -237,6 +268,23 @@ impl ForwardTable {
             .zip(&self.accounts)
             .filter(|(connection, _)| connection.is_some());
         used.for_each(|(_, account)| account.save(out));
+    }
+
+    pub fn save_paused(&self, out: &mut Writer<'_>) {
+        for (id, connection) in (0..).zip(&self.connections) {
+            if connection.as_ref().is_some_and(|connection| connection.is_paused) {
+                out.u32(id);
+            }
+        }
+    }
+
+    pub fn restore_paused(&mut self, input: &mut Reader<'_>) -> Result<(), SnapshotError> {
+        let what = "paused forwarded connection";
+        while input.remaining() > 0 {
+            let id = input.u32(what)?;
+            self.get_mut(id).ok_or_else(|| input.invalid(what, id.into()))?.is_paused = true;
+        }
+        Ok(())
     }
 
     pub fn restore(

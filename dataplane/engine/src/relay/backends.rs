@@ -1,9 +1,8 @@
-//! Commands for backends, and the selection that relayed and forwarded clients share.
+//! Commands for backends.
 
 use crate::addr::Addr;
 use crate::connections::Slots;
-use crate::group::{Priority, view};
-use crate::pool::{BackendCounts, Choice, Pool};
+use crate::pool::{BackendCounts, Pool};
 use crate::relay::RelayContext;
 use crate::service::relay::{Mode, Relay, Why};
 use crate::tcp::tcb::TcbFlags;
@@ -82,27 +81,6 @@ impl RelayContext<'_> {
             }
             self.abort(id);
         }
-    }
-
-    /// Selects a backend with `choose`, through the group if the pool is shared.
-    #[inline]
-    pub fn select_backend(
-        &mut self,
-        pool: usize,
-        priority: Priority,
-        mut choose: impl FnMut(&mut Pool) -> Choice,
-    ) -> Choice {
-        let backends = self.config.pools.get(pool).map_or(0, |config| config.backends.len());
-        self.shared.work.charge(backends as u64 * 8 * crate::work::ENTRY);
-        if !self.group.is_shared(pool) {
-            return self.pools.get_mut(pool).map_or(Choice::Unavailable, &mut choose);
-        }
-        let shard = view!(self, self.clients.queues());
-        let choice = self.group.select(&shard, &mut self.shared.digest, pool, priority, choose);
-        if choice.backend().is_some() {
-            self.pools[pool].has_used_writer = self.pools[pool].writer.is_some();
-        }
-        choice
     }
 
     /// Wakes the client at the head of the pool's queue, because a backend may now have capacity.

@@ -16,6 +16,7 @@ mod ports;
 mod reload;
 mod replay;
 mod save;
+mod selection;
 mod sources;
 
 pub use backends::{ServerChange, ServerOrder};
@@ -23,6 +24,7 @@ pub(crate) use clients::ProxyStatus;
 pub(crate) use ports::port_stride;
 pub(crate) use replay::marks_in;
 pub use replay::{BackendMark, Coverage, Protection, ReplayCause, Staleness, StandbyCounts};
+pub(crate) use selection::Applicant;
 
 use crate::addr::{Endpoint, Flow};
 use crate::connections::{Connections, EndLog, List, Scheduler, Slots, Usage, connections};

@@ -2,13 +2,13 @@
 //!
 //! The PROXY header or TLS server name is read first. If nothing arrives within [`FIRST_BYTES_TIMEOUT_US`], a client
 //! gets the default pool and a downstream proxy is reset. While all backends are full, clients wait in the pool's
-//! queue. `pool/retries.rs` decides what follows a failed connection.
+//! queue. `pool/attempt.rs` decides whether a client connects, waits or fails.
 //! A client that is failing over to another backend bypasses the queue if a backend has capacity.
 
 use crate::group::Priority;
-use crate::pool::{Choice, MAX_TRIES, Pool};
+use crate::pool::{Attempt, Choice, Decision, RetryRules, Situation, Trigger};
 use crate::relay::clients::Routing;
-use crate::relay::{ProxyStatus, RelayContext, ReplayCause};
+use crate::relay::{Applicant, ProxyStatus, RelayContext, ReplayCause};
 use crate::service::relay::{Phase, Relay, Side, Why};
 use crate::settings::{PoolSettings, ProxyHeader, ServiceKind, ServiceSettings, Settings};
 use crate::tcp::tcb::{Tcb, TcbFlags};
@@ -46,106 +46,139 @@ pub(super) fn age_ms(client: &Tcb, now: Instant) -> u32 {
 impl RelayContext<'_> {
     /// Opens a leg to the next backend. If that is not possible, queues, pauses or resets the client.
     pub(super) fn open_leg(&mut self, client: u32) {
-        let failing_over = self.replays.is_failing_over(client);
-        if failing_over && !self.needs_backend(client) {
+        if self.replays.is_failing_over(client) && !self.needs_backend(client) {
             return;
         }
-        let config = self.config;
-        let now = self.now;
-        let Some(index) = self.select_pool(client, config) else { return };
-        // A closed client may have sent nothing but a PROXY header.
-        if self.slots.tcb(client).is_some_and(|it| it.state == State::Closed && it.recv.is_empty())
-        {
-            return;
-        }
-        let pool = &config.pools[index];
-        let (queue_us, retries) = self
-            .pool_settings(client)
-            .map_or((0, None), |kept| (kept.queue_us, kept.counted_retries()));
-        let Some((tcb, relay)) = self.slots.leg(client) else { return };
-        // The clients in the queue may be waiting for other backends than a pinned one needs.
-        let bypasses_queue = failing_over || pool.pins_clients() && relay.phase != Phase::Queued;
-        let first_in_queue = self.clients.first(index).filter(|_| !bypasses_queue);
-        if has_given_up(tcb, relay, queue_us) && !failing_over && self.shared.revision > 0 {
+        let Some(pool) = self.select_pool(client, self.config) else { return };
+        let Some(situation) = self.begin_attempt(client) else { return };
+        let Some(decision) = self.decide(client, pool, situation) else { return };
+        let Some(&relay) = self.slots.relay(client) else { return };
+
+        if decision != Decision::Queue {
             self.leave_queue(client);
-            return self.reject(client, Why::ClientClosed);
         }
-        let paused = relay.phase == Phase::Pausing;
-        if paused {
-            if !relay.timer_fired {
-                return;
+        match decision {
+            Decision::Queue => self.wait_for_capacity(client, pool, situation.rules.queue_us),
+            Decision::Pause { duration_us } => self.pause(client, duration_us),
+            Decision::Fail => self.fail_to_open(client, pool, Why::NoBackend),
+            Decision::Connect { backend, attempt, is_retry } => {
+                self.pools[pool].counts.opened += 1;
+                self.pools[pool].counts.retried += u64::from(is_retry);
+
+                let mut connecting = relay;
+                connecting.attempt = attempt;
+                if self.attach_backend(client, pool, backend, connecting).is_none() {
+                    self.handle_lack_of_ports(client, pool, situation);
+                }
             }
-            (relay.phase, relay.timer_fired) = (Phase::Attached, false);
-            relay.tries = retries.map_or(0, |_| relay.tries);
-        } else if relay.tries == 0 {
-            relay.waited_ms = age_ms(tcb, now);
         }
-        let mut tried = *relay;
-        let starts_round =
-            paused || tried.tries == 0 || retries.is_some() && tried.phase == Phase::Queued;
-        let remote = tcb.flow.remote.addr;
-        let client_addr =
-            self.clients.proxied(client).map_or(remote, |proxied| proxied.remote.addr);
-        let is_stateful = self.is_stateful(index);
-        let priority = if bypasses_queue { Priority::Immediate } else { Priority::InTurn };
-        let choice = match first_in_queue {
-            Some(first) if first != client => Choice::Full,
-            _ => self.select_backend(index, priority, |backends| match starts_round {
-                true if is_stateful => backends.choose_active(),
-                // Both backends have been tried at once, and they must keep their roles.
-                false if is_stateful => Choice::Unavailable,
-                true => backends
-                    .stay_with(tried.backend)
-                    .unwrap_or_else(|| backends.choose(pool, &config.isn_key, client_addr, now)),
-                false => backends.next_in_round(retries, tried.first, tried.tries),
-            }),
-        };
-        if choice == Choice::Full && (!failing_over || queue_us > 0) {
-            return self.wait_for_capacity(client, index, queue_us);
-        }
-        self.leave_queue(client);
-        // A round without any available backend uses up a retry too.
-        if let (true, Some(_), Choice::Unavailable, Some((_, relay))) =
-            (paused, retries, choice, self.slots.leg(client))
-        {
-            relay.tries = relay.tries.saturating_add(1);
-        }
-        let first_again =
-            |backends: &mut Pool| Choice::from(Some(tried.first).filter(|it| backends.takes(*it)));
-        let backend = match choice {
-            Choice::Backend(backend) => backend,
-            Choice::Unavailable if (paused || tried.tries > 0) && self.pause(client) => return,
-            // Unresponsive backends have used up the connect timeout, but the failed backend may have recovered.
-            Choice::Unavailable
-                if failing_over
-                    && (1..=MAX_TRIES).contains(&tried.tries)
-                    && self.select_backend(index, priority, first_again).backend().is_some() =>
-            {
-                tried.tries = MAX_TRIES;
-                tried.first
-            }
-            _ => return self.fail_to_open(client, index, Why::NoBackend),
-        };
-        let counts = &mut self.pools[index].counts;
-        counts.opened += 1;
-        counts.retried += u64::from(paused || tried.tries > 0);
-        if starts_round {
-            tried.first = backend;
-        }
-        tried.tries = tried.tries.saturating_add(1);
-        tried.backend = Some(backend);
-        let Some(opened) = self.connect_leg(client, index, backend) else {
-            return self.fail_to_open(client, index, Why::NoPort);
-        };
+    }
+
+    /// Lets a new relay continue the attempt that its client began as a forwarded connection.
+    pub fn continue_attempt(&mut self, client: u32, pool: u16, attempt: Attempt) {
         if let Some((_, relay)) = self.slots.leg(client) {
-            (tried.phase, tried.mode, tried.other) = (Phase::Attached, relay.mode, opened);
-            *relay = tried;
+            relay.set_pool(Some(pool.into()));
+            relay.attempt = attempt;
         }
-        if !self.open_standby(client, index, backend) {
-            self.drop_backend(client, opened);
-            return self.fail_to_open(client, index, Why::NoPort);
+    }
+
+    /// Returns the client's situation, or `None` if it is still pausing or wants no backend.
+    fn begin_attempt(&mut self, client: u32) -> Option<Situation> {
+        let is_failing_over = self.replays.is_failing_over(client);
+        let rules = RetryRules::of(self.pool_settings(client)?);
+        let (tcb, relay) = self.slots.leg(client)?;
+
+        // A closed client may have sent nothing but a PROXY header.
+        if tcb.state == State::Closed && tcb.recv.is_empty() {
+            return None;
         }
-        self.wake_first(index);
+        if has_given_up(tcb, relay, rules.queue_us) && !is_failing_over && self.shared.revision > 0
+        {
+            self.leave_queue(client);
+            self.reject(client, Why::ClientClosed);
+            return None;
+        }
+
+        let trigger = match relay.phase {
+            Phase::Pausing if !relay.timer_fired => return None,
+            Phase::Pausing => Trigger::PauseEnded,
+            Phase::Queued => Trigger::QueueMoved,
+            _ => Trigger::NeedsBackend,
+        };
+        if trigger == Trigger::PauseEnded {
+            relay.phase = Phase::Attached;
+            relay.timer_fired = false;
+        } else if !relay.attempt.has_tried() {
+            relay.waited_ms = age_ms(tcb, self.now);
+        }
+
+        let elapsed_us = self.now.since_us(first_attempt_at(tcb, relay));
+        Some(Situation { trigger, rules, elapsed_us, is_failing_over })
+    }
+
+    fn decide(&mut self, client: u32, pool: usize, situation: Situation) -> Option<Decision> {
+        // The clients in the queue may be waiting for other backends than a pinned one needs.
+        let bypasses_queue = situation.is_failing_over
+            || self.config.pools[pool].pins_clients() && situation.trigger != Trigger::QueueMoved;
+        let is_behind_others =
+            !bypasses_queue && self.clients.first(pool).is_some_and(|first| first != client);
+
+        let is_stateful = self.is_stateful(pool);
+        let (tcb, relay) = self.slots.leg(client)?;
+        let applicant = Applicant {
+            pool,
+            addr: self.clients.proxied(client).unwrap_or(&tcb.flow).remote.addr,
+            last_backend: relay.backend,
+            priority: if bypasses_queue { Priority::Immediate } else { Priority::InTurn },
+            is_stateful,
+        };
+
+        let mut attempt = relay.attempt;
+        let decision = attempt.decide(situation, |selection| {
+            if is_behind_others { Choice::Full } else { self.select_for(&applicant, selection) }
+        });
+        self.slots.leg(client)?.1.attempt = attempt;
+        Some(decision)
+    }
+
+    /// Opens the client's backend legs, and gives it the state `connecting`. Returns `None` if no
+    /// port, slot or memory is available.
+    fn attach_backend(
+        &mut self,
+        client: u32,
+        pool: usize,
+        selected: u16,
+        mut connecting: Relay,
+    ) -> Option<()> {
+        let (backend, leg) = self.open_or_substitute(pool, selected, |relays, backend| {
+            relays.connect_leg(client, pool, backend)
+        })?;
+
+        if let Some((_, relay)) = self.slots.leg(client) {
+            connecting.phase = Phase::Attached;
+            connecting.mode = relay.mode;
+            connecting.other = leg;
+            connecting.backend = Some(backend);
+            *relay = connecting;
+        }
+
+        if !self.open_standby(client, pool, backend) {
+            self.drop_backend(client, leg);
+            return None;
+        }
+        self.wake_first(pool);
+        Some(())
+    }
+
+    /// Ends the client's connection. One that is failing over has more to lose, and waits instead.
+    fn handle_lack_of_ports(&mut self, client: u32, pool: usize, situation: Situation) {
+        if self.replays.is_failing_over(client)
+            && let Some(relay) = self.slots.relay(client)
+            && let Some(duration_us) = relay.attempt.pause_us(situation.rules, situation.elapsed_us)
+        {
+            return self.pause(client, duration_us);
+        }
+        self.fail_to_open(client, pool, Why::NoPort);
     }
 
     /// Selects the standby for a client of the backend `active`.
@@ -155,8 +188,8 @@ impl RelayContext<'_> {
             // The standby was reserved together with the active backend.
             return self.pools[pool].standby_for(active, false, now);
         }
-        self.select_backend(pool, Priority::Immediate, |it| {
-            it.standby_for(active, true, now).into()
+        self.select_backend(pool, Priority::Immediate, |backends| {
+            backends.standby_for(active, true, now).into()
         })
         .backend()
     }
@@ -194,18 +227,14 @@ impl RelayContext<'_> {
         Some(opened)
     }
 
-    /// Ends a client connection for which no backend or port is available. During a failover, schedules a retry instead
-    /// if the connect timeout allows it.
+    /// Ends a client connection for which no backend or port is available.
     fn fail_to_open(&mut self, client: u32, pool: usize, reason: Why) {
-        let failing_over = self.replays.is_failing_over(client);
-        if failing_over && self.pause(client) {
-            return;
-        }
         let counts = &mut self.pools[pool].counts;
         let count =
             if reason == Why::NoPort { &mut counts.no_port } else { &mut counts.no_backend };
         *count += 1;
-        if failing_over {
+
+        if self.replays.is_failing_over(client) {
             self.give_up(client, reason, ReplayCause::NoBackend)
         } else {
             self.reject(client, reason)
@@ -218,17 +247,11 @@ impl RelayContext<'_> {
         self.abort_leg(client);
     }
 
-    /// Schedules another round for a client that no backend accepted. Returns false if the pool allows no more.
-    fn pause(&mut self, client: u32) -> bool {
-        let Some((tcb, relay)) = self.slots.leg(client) else { return false };
-        let (failed, elapsed_us) = (relay.tries, self.now.since_us(first_attempt_at(tcb, relay)));
-        let pause_us =
-            self.pool_settings(client).and_then(|pool| pool.retry_pause_us(failed, elapsed_us));
-        let Some((pause_us, (tcb, relay))) = pause_us.zip(self.slots.leg(client)) else {
-            return false;
-        };
-        (relay.phase, tcb.deadlines.service) = (Phase::Pausing, self.now.plus_us(pause_us));
-        true
+    fn pause(&mut self, client: u32, duration_us: u64) {
+        if let Some((tcb, relay)) = self.slots.leg(client) {
+            relay.phase = Phase::Pausing;
+            tcb.deadlines.service = self.now.plus_us(duration_us);
+        }
     }
 
     /// Selects the pool for a client. Returns `None` if more data is needed or the client was reset.
@@ -237,6 +260,7 @@ impl RelayContext<'_> {
         if relay.pool().is_some() {
             return relay.pool();
         }
+
         let remote = tcb.flow.remote.addr;
         let service = self.routing_service(client).map(|service| &config.services[service]);
         let Some(ServiceSettings { kind: ServiceKind::Relay { pool }, clients, .. }) = service
@@ -244,6 +268,7 @@ impl RelayContext<'_> {
             self.reject_unrouted(client, Why::NoRoute);
             return None;
         };
+
         let default_pool = *pool;
         let awaits_header = clients.is_proxy(remote) && self.shared.tls.details(client).is_none();
         let header = if awaits_header { self.read_proxy_header(client) } else { ProxyStatus::Done };
@@ -255,6 +280,7 @@ impl RelayContext<'_> {
                 self.clients.route(self.slots, context!(self), client, clients, default_pool)
             }
         };
+
         match routing {
             Routing::Pool(pool) => {
                 let (tcb, relay) = self.slots.leg(client)?;

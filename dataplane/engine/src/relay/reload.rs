@@ -95,7 +95,7 @@ impl RelayContext<'_> {
 
             let pool = old_to_new.get(old_pool);
             relay.set_pool(pool.map(|pool| pool.index));
-            for backend in [&mut relay.first, &mut relay.own_backend] {
+            for backend in [&mut relay.attempt.first, &mut relay.own_backend] {
                 *backend = pool.and_then(|pool| pool.backend(*backend)).unwrap_or(u16::MAX);
             }
             if !tcb.has(TcbFlags::ACTIVE) {

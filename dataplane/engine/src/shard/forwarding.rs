@@ -2,14 +2,15 @@
 
 mod account;
 mod lookup;
+mod view;
 
 pub use account::ForwardedInfo;
+pub use view::{FollowUp, ForwardedView};
 
 use super::{ServerOrder, Shard};
 use crate::addr::Addr;
 use crate::connections::connections;
 use crate::forwarded::{ForwardChange, ForwardContext, Forwarded, max_segment};
-use crate::group::view;
 use crate::settings::Keepalive;
 use crate::time::Instant;
 
@@ -45,21 +46,17 @@ impl Shard {
     /// Returns the connect timeout in microseconds, and whether there is another backend to try.
     #[must_use]
     pub fn prospects(&self, id: u32) -> Option<(u64, bool)> {
-        let connection = self.forwarded(id)?;
-        let config = self.config.pools.get(usize::from(connection.pool))?;
-        let next = connection.next_backend(&self.pools, config.counted_retries());
-        Some((config.connect_timeout_us, next.is_some()))
+        let connection = self.forwarded_view(id)?;
+        let rules = connection.rules()?;
+        Some((rules.connect_timeout_us, connection.has_next_backend(&self.pools, rules)))
     }
 
     /// Returns the pause in microseconds before a connection tries the backends again, or `None` if it must be reset.
     /// `elapsed_us` is the time since its first attempt.
     #[must_use]
     pub fn retry_pause_us(&self, id: u32, elapsed_us: u64) -> Option<u64> {
-        let connection = self.forwarded(id)?;
-        self.config
-            .pools
-            .get(usize::from(connection.pool))?
-            .retry_pause_us(connection.tries, elapsed_us)
+        let connection = self.forwarded_view(id)?;
+        connection.attempt.pause_us(connection.rules()?, elapsed_us)
     }
 
     /// Applies events observed by the primary. Replicated like a step, but sends no packets.
@@ -83,14 +80,7 @@ impl Shard {
     /// Returns whether a connection's service or backend has reached half of its connection limit.
     #[must_use]
     pub fn is_forwarded_near_a_limit(&self, id: u32) -> bool {
-        let Some(&Forwarded { service, pool, index, .. }) = self.forwarded(id) else {
-            return false;
-        };
-        let limits = [
-            self.group.service_usage(&view!(self, self.relays.queues()), service),
-            self.group.backend_usage(&self.pools, pool.into(), index),
-        ];
-        limits.into_iter().flatten().any(|(used, max)| used >= max / 2)
+        self.forwarded_view(id).is_some_and(|connection| connection.is_near_a_limit())
     }
 
     /// Returns the maximum segment size that can be forwarded to or from `addr`.

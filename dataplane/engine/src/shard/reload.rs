@@ -144,6 +144,10 @@ impl Shard {
         for connection in self.forwarding.all().iter().flatten() {
             if let Some(needs) = all.get_mut(usize::from(connection.service)) {
                 needs.has_forwarded = true;
+                let has_pool = usize::from(connection.pool) < self.pools.len();
+                if connection.half_open && has_pool && self.revision() >= 2 {
+                    needs.pools.insert(connection.pool);
+                }
             }
         }
         all

@@ -28,5 +28,8 @@ impl Shard {
         self.now = self.now.max(now);
         self.shared.revision = revision.min(REVISION);
         self.relays().reassign_sources();
+        if revision < 2 {
+            self.forwarding.end_waits();
+        }
     }
 }

@@ -37,6 +37,10 @@ const REVISION: u16 = 10;
 const IDLE: u16 = 11;
 /// The section that lists the connections that count toward the client in their PROXY header.
 const FROM_PROXY: u16 = 12;
+/// The section that lists the forwarded connections that are between two rounds of attempts.
+const PAUSED: u16 = 13;
+/// The section that holds the forwarded clients whose next SYN will join a queue.
+const QUEUED: u16 = 14;
 
 impl Shard {
     pub(super) fn save_sections(&self, out: &mut Writer<'_>) {
@@ -48,6 +52,8 @@ impl Shard {
         save_section(DRAINING, out, |out| self.slots.draining().for_each(|(id, _)| out.u32(id)));
         save_section(SPENT_COOKIES, out, |out| self.spent_cookies.save(self.now, out));
         save_section(CACHES, out, |out| self.slots.save_caches(out));
+        save_section(PAUSED, out, |out| self.forwarding.save_paused(out));
+        save_section(QUEUED, out, |out| self.forwarding.queued.save(out));
         if self.revision() > 0 {
             save_section(REVISION, out, |out| out.u8(self.revision()));
         }
@@ -75,6 +81,8 @@ impl Shard {
                 CACHES => self.slots.restore_caches(&mut Reader::new(body))?,
                 REVISION => self.shared.revision = Reader::new(body).u8("revision")?,
                 IDLE | FROM_PROXY => self.restore_flags(tag, &mut Reader::new(body))?,
+                PAUSED => self.forwarding.restore_paused(&mut Reader::new(body))?,
+                QUEUED => self.forwarding.queued.restore(&mut Reader::new(body))?,
                 _ => {}
             }
         }

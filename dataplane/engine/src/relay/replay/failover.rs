@@ -13,7 +13,7 @@ use super::table::Covered;
 use super::transfer::is_closed;
 use super::{Coverage, ReplayCause};
 use crate::connections::NONE;
-use crate::pool::Choice;
+use crate::pool::{Attempt, Choice, RetryRules};
 use crate::relay::RelayContext;
 use crate::relay::opening::age_ms;
 use crate::service::relay::{Phase, Relay, Side, Why};
@@ -33,14 +33,6 @@ const PROBE_US: u64 = 1_000_000;
 const MAX_PROBES: u8 = 4;
 /// A backend's catch-up rate is evaluated only after `max_pause_us / RATE_CHECK_DIVISOR` has elapsed.
 const RATE_CHECK_DIVISOR: u64 = 5;
-
-/// A client's progress through the backends of its pool. The default starts a new round.
-#[derive(Default)]
-struct Round {
-    /// The backend that was tried first.
-    first: u16,
-    tries: u8,
-}
 
 impl RelayContext<'_> {
     /// Handles the end of a covered relay's leg. Runs before the leg is detached as in an ordinary relay.
@@ -98,16 +90,14 @@ impl RelayContext<'_> {
 
         let round = if differs {
             // The current round continues, so that it ends if every backend's response differs.
-            self.slots
-                .relay(client)
-                .map(|relay| Round { first: relay.first, tries: relay.tries.max(1) })
+            self.slots.relay(client).map(|relay| relay.attempt.begun())
         } else if fin && idle {
             // The backend may merely have closed an idle connection, so it remains eligible.
             None
         } else {
-            self.slots.backend_of(client, backend).map(|(_, lost)| Round { first: lost, tries: 1 })
+            self.slots.backend_of(client, backend).map(|(_, lost)| Attempt::after_trying(lost))
         };
-        let round = round.filter(|round| self.has_next_backend(client, backend, round));
+        let round = round.filter(|round| self.has_next_backend(client, backend, *round));
         if differs && round.is_none() {
             return self.give_up(client, Why::Diverged, ReplayCause::Body);
         }
@@ -117,16 +107,15 @@ impl RelayContext<'_> {
     }
 
     /// Returns whether the pool has a backend that `round` has not tried yet.
-    fn has_next_backend(&self, client: u32, backend: u32, round: &Round) -> bool {
+    fn has_next_backend(&self, client: u32, backend: u32, round: Attempt) -> bool {
         let Some((pool, _)) = self.slots.backend_of(client, backend) else { return false };
-        self.pools[pool].next_in_round(None, round.first, round.tries) != Choice::Unavailable
+        self.pools[pool].next_in_round(round, RetryRules::default()) != Choice::Unavailable
     }
 
     /// Makes a client's next attempt continue `round`. An `idle` client is parked until then.
-    fn prepare_reconnect(&mut self, client: u32, round: Round, idle: bool) {
+    fn prepare_reconnect(&mut self, client: u32, round: Attempt, idle: bool) {
         let Some((tcb, relay)) = self.slots.leg(client) else { return };
-        relay.first = round.first;
-        relay.tries = round.tries;
+        relay.attempt = round;
         relay.waited_ms = age_ms(tcb, self.now);
         if idle {
             relay.phase = Phase::Pausing;

@@ -116,10 +116,10 @@ impl<F> Slot<F> {
             let [entry, numbers @ ..] = sample.map(u32::from_be_bytes);
             let [first_byte, acked, sent] = numbers.map(SeqNumber);
             let origin = Origin { id: entry / 2, from_server: entry % 2 == 1 };
-            if let Some(connection) = self.shard.forwarded(origin.id)
+            if let Some(connection) = self.shard.forwarded_view(origin.id)
                 && connection.first_byte() == first_byte
             {
-                self.tracker.observe_sample(now_us, origin, Progress { acked, sent }, connection);
+                self.tracker.observe_sample(now_us, origin, Progress { acked, sent }, &connection);
             }
         }
         samples.len() as u64

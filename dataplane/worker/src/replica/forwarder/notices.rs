@@ -118,12 +118,13 @@ impl<F: Frame> Slot<F> {
         notice: Notice,
         io: &mut Io<N>,
     ) {
-        let Some(connection) = &self.shard.forwarded(id).copied() else { return };
+        let Some(view) = self.shard.forwarded_view(id) else { return };
+        let connection = &{ *view };
         // The tracker must see the endpoints' replies.
         self.tracker.reclaim(now_us, id);
         match notice {
             Notice::QuickProbe | Notice::Keepalive => {
-                let probes = self.tracker.probe(now_us, id, notice, &self.shard);
+                let probes = self.tracker.probe(now_us, notice, &view);
                 Sender { now_us, from, connection, io }.probe_endpoints(probes);
             }
             Notice::Abort => {
@@ -133,7 +134,7 @@ impl<F: Frame> Slot<F> {
             }
             Notice::Expire => drop(self.tracker.queue_change(id, ForwardChange::Ended)),
             Notice::Syn => {
-                if let Some(syn) = self.tracker.retransmit_syn(now_us, id, &self.shard) {
+                if let Some(syn) = self.tracker.retransmit_syn(now_us, &view) {
                     self.queue_syn(now_us, &syn, io);
                 }
             }
@@ -177,7 +178,7 @@ impl<F: Frame> Slot<F> {
         from: Mac,
         io: &mut Io<N>,
     ) {
-        let Some(connection) = self.shard.forwarded(id) else { return };
+        let Some(connection) = &self.shard.forwarded_view(id) else { return };
         let mut sender = Sender { now_us, from, connection, io };
         // The queue is full only if a whole table of connections has been ended within one lease.
         let has_room = self.tracker.final_probes.len() < self.tracker.final_probes.capacity();
@@ -191,7 +192,7 @@ impl<F: Frame> Slot<F> {
         }
         let probes = endpoints.map(|(_, probe)| probe);
         if let Some(lsn) = probes_after.filter(|_| probes.iter().any(Option::is_some)) {
-            self.tracker.final_probes.push_back((lsn, *connection, probes));
+            self.tracker.final_probes.push_back((lsn, **connection, probes));
         }
     }
 }

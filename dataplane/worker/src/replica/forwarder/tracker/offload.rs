@@ -1,6 +1,6 @@
 //! Keeps the tracker and the kernel's [fast path](crate::flow_cache) consistent.
 //!
-//! A connection is offloaded while its packets need no attention ([`Track::has_shortcut`]). Some of
+//! A connection is offloaded while its packets need no attention ([`Track::is_steady`]). Some of
 //! them may still reach the node. So the tracker reads the program's numbers before it handles a
 //! packet or a timer, and writes its own afterward. Its state is therefore the same as if it had
 //! seen every packet.
@@ -9,7 +9,7 @@ use engine::shard::{Forwarded, Origin};
 use engine::wire::plain::Plain;
 
 use super::Tracker;
-use super::track::{Confidence, Tick, Track};
+use super::track::{Confidence, Track};
 use crate::counters::Counters;
 use crate::flow_cache::{Partition, Progress, Record};
 
@@ -41,7 +41,7 @@ impl Offload {
         segment: &Plain<'_>,
     ) -> bool {
         self.pull(now_us, origin.id, track);
-        let is_tracked = track.advance(now_us, origin.from_server, connection.is_direct(), segment);
+        let is_tracked = track.advance(now_us, origin.from_server, segment);
         if is_tracked {
             self.push(now_us, origin.id, track, connection);
         }
@@ -60,7 +60,7 @@ impl Offload {
     /// Offloads or reclaims a connection after the tracker has handled one of its packets.
     pub fn push(&mut self, now_us: u64, id: u32, track: &mut Track, connection: &Forwarded) {
         let Some(record) = self.records.record(id) else { return };
-        if !track.has_shortcut || connection.is_direct() {
+        if !track.phase.has_shortcut() || !track.sees_backend() {
             self.reclaim(now_us, id, track);
         } else if record.is_live() {
             record.publish(track.progress());
@@ -100,7 +100,7 @@ impl Track {
         }
         let has_advanced = self.progress() != before;
         if has_advanced {
-            self.used = Tick::at(now_us);
+            self.phase.record_activity(now_us);
         }
         has_advanced
     }

@@ -4,14 +4,15 @@ use std::collections::VecDeque;
 
 use arrayvec::ArrayVec;
 use engine::seq::SeqNumber;
-use engine::shard::{ForwardChange, Origin, Shard};
+use engine::shard::{FollowUp, ForwardChange, ForwardedView, Origin, Shard};
 use engine::wire::segment::Segment;
 use engine::wire::tcp::Flags;
 use engine::wire::{Checksums, edit, ipv6};
 
+use super::phase::{Opening, Phase, Tick};
 use super::probes::Notice;
 use super::state::State;
-use super::track::{CLIENT, Confidence, Tick, Track};
+use super::track::{CLIENT, Confidence, Track};
 use super::{Disposition, Tracker};
 
 const MAX_COPIES: usize = 1024;
@@ -64,8 +65,8 @@ impl SynCopy {
     /// Returns whether the copy's connection is still waiting for a backend.
     fn is_pending(&self, tracks: &[Track], shard: &Shard) -> bool {
         let track = &tracks[self.id as usize];
-        (track.state.awaits_backend() || track.may_await_backend())
-            && shard.forwarded(self.id).is_some_and(|it| it.first_byte() == self.first_byte)
+        (track.state().awaits_backend() || track.may_await_backend())
+            && shard.forwarded(self.id).is_some_and(|entry| entry.first_byte() == self.first_byte)
     }
 }
 
@@ -80,8 +81,8 @@ impl SynCopies {
     }
 
     /// Sets the timer of a connection's SYN copy, and returns the copy.
-    fn schedule(&mut self, id: u32, shard: &Shard, due_us: u64) -> Option<&SynPacket> {
-        let at = self.position(id, shard.forwarded(id)?.first_byte())?;
+    fn schedule(&mut self, connection: &ForwardedView<'_>, due_us: u64) -> Option<&SynPacket> {
+        let at = self.position(connection.id(), connection.first_byte())?;
         self.sent[at].due_us = due_us;
         self.next_due_us = self.next_due_us.min(due_us);
         Some(&self.sent[at].packet)
@@ -96,7 +97,26 @@ fn push_bounded(queue: &mut VecDeque<SynCopy>, capacity: usize, copy: SynCopy) {
     queue.push_back(copy);
 }
 
+impl Opening {
+    /// Returns the time of the SYN's retransmission or of the connect timeout, whichever is earlier.
+    fn next_due_us(&self, now_us: u64, connection: &ForwardedView<'_>) -> u64 {
+        now_us + self.remaining_us(now_us, connection).min(RETRANSMIT_US)
+    }
+
+    /// Returns the time that the current backend still has to respond.
+    fn remaining_us(&self, now_us: u64, connection: &ForwardedView<'_>) -> u64 {
+        connection.connect_timeout_us().saturating_sub(self.waiting_since.age_us(now_us))
+    }
+}
+
 impl Tracker {
+    fn opening(&mut self, id: u32) -> Option<&mut Opening> {
+        match &mut self.tracks.get_mut(id as usize)?.phase {
+            Phase::Opening(opening) => Some(opening),
+            _ => None,
+        }
+    }
+
     /// Starts tracking the connections that a step has opened for `packets`, and keeps copies of their SYNs.
     pub fn track_opened<'p>(
         &mut self,
@@ -108,82 +128,91 @@ impl Tracker {
             if syn.flags.syn()
                 && !syn.flags.ack()
                 && let Some(Origin { id, from_server: false }) = shard.forwarded_of(&syn)
+                && let Some(connection) = shard.forwarded_view(id)
             {
-                self.track_syn(now_us, id, &syn, shard);
+                self.track_syn(now_us, &connection, &syn);
             }
         }
     }
 
-    fn track_syn(&mut self, now_us: u64, id: u32, syn: &Segment<'_>, shard: &Shard) {
-        let Some(connection) = shard.forwarded(id) else { return };
+    fn track_syn(&mut self, now_us: u64, connection: &ForwardedView<'_>, syn: &Segment<'_>) {
+        let id = connection.id();
         if connection.first_byte() != syn.seq + 1
             || !connection.is_half_open()
             || self.is_removed(id)
         {
             return;
         }
+
         if self.tracks.len() <= id as usize {
             self.tracks.resize(id as usize + 1, Track::default());
         }
-        let (track, end) = (&mut self.tracks[id as usize], syn.seq + syn.len_seq());
-        let is_new = track.state == State::Vacant;
+        let track = &mut self.tracks[id as usize];
+        let end = syn.seq + syn.len_seq();
+        let is_new = track.state() == State::Vacant;
         if is_new {
             *track = Track::opened(now_us, connection, end);
-        } else if track.state.awaits_backend() || track.may_await_backend() {
+        } else if track.state().awaits_backend() || track.may_await_backend() {
             track.endpoints[CLIENT].sent = track.endpoints[CLIENT].sent.max(end);
         } else {
             return;
         }
-        if connection.is_direct() || !is_new && self.copies.position(id, syn.seq + 1).is_some() {
-            return;
+
+        let lacks_copy = is_new || self.copies.position(id, syn.seq + 1).is_none();
+        if lacks_copy && track.sees_backend() {
+            self.keep_copy(now_us, connection, syn);
         }
+    }
+
+    fn keep_copy(&mut self, now_us: u64, connection: &ForwardedView<'_>, syn: &Segment<'_>) {
+        let Some(opening) = self.opening(connection.id()) else { return };
+
         // There was no copy to send, so this may be the first SYN that the current backend receives.
-        track.probed = Tick::at(now_us);
-        let due_us = self.next_attempt_us(now_us, id, shard);
-        if let Some(copy) = SynCopy::of(id, syn, due_us) {
+        opening.waiting_since = Tick::at(now_us);
+        let due_us = opening.next_due_us(now_us, connection);
+        if let Some(copy) = SynCopy::of(connection.id(), syn, due_us) {
             self.copies.next_due_us = self.copies.next_due_us.min(due_us);
             push_bounded(&mut self.copies.sent, MAX_COPIES, copy);
         }
     }
 
-    /// Returns the time of the next SYN retransmission or of the backend's connect timeout, whichever is earlier.
-    fn next_attempt_us(&self, now_us: u64, id: u32, shard: &Shard) -> u64 {
-        let (timeout_us, _) = shard.prospects(id).unwrap_or_default();
-        let remaining_us =
-            timeout_us.saturating_sub(self.tracks[id as usize].probed.age_us(now_us));
-        now_us + remaining_us.min(RETRANSMIT_US)
-    }
-
     /// Handles a rejected SYN.
-    pub(super) fn on_refusal(&mut self, now_us: u64, id: u32, shard: &Shard) {
-        self.retry(now_us, id, self.tracks[id as usize].used.age_us(now_us), shard);
+    pub(super) fn on_refusal(&mut self, now_us: u64, connection: &ForwardedView<'_>) {
+        let Some(opening) = self.opening(connection.id()) else { return };
+        let elapsed_us = opening.syn_at.age_us(now_us);
+        self.report_failure(now_us, connection, elapsed_us);
     }
 
-    /// Tries the next backend, waits for another round, or gives up.
-    fn retry(&mut self, now_us: u64, id: u32, elapsed_us: u64, shard: &Shard) {
-        let (_, has_next) = shard.prospects(id).unwrap_or_default();
-        let track = &mut self.tracks[id as usize];
-        (track.confidence, track.quick_left) = (Confidence::Complete, 0);
-        let Some(pause_us) = shard.retry_pause_us(id, elapsed_us).filter(|_| !has_next) else {
-            return self.abandon_backend(now_us, id, has_next);
-        };
-        track.state = State::Refused;
-        self.copies.schedule(id, shard, now_us + pause_us);
+    fn report_failure(&mut self, now_us: u64, connection: &ForwardedView<'_>, elapsed_us: u64) {
+        let track = &mut self.tracks[connection.id() as usize];
+        track.confidence = Confidence::Complete;
+        track.quick_left = 0;
+
+        match connection.after_failure(elapsed_us) {
+            FollowUp { pause_us: Some(pause_us), .. } => self.pause(now_us, connection, pause_us),
+            FollowUp { change, .. } => self.abandon_backend(now_us, connection.id(), change),
+        }
     }
 
-    fn abandon_backend(&mut self, now_us: u64, id: u32, has_next: bool) {
-        let change = if has_next { ForwardChange::Refused } else { ForwardChange::Unanswered };
-        if self.queue_change(id, change) {
-            self.tracks[id as usize].probed = Tick::at(now_us);
+    fn pause(&mut self, now_us: u64, connection: &ForwardedView<'_>, pause_us: u64) {
+        self.tracks[connection.id() as usize].phase.enter(now_us, State::Refused);
+        self.copies.schedule(connection, now_us + pause_us);
+    }
+
+    fn abandon_backend(&mut self, now_us: u64, id: u32, change: ForwardChange) {
+        if self.queue_change(id, change)
+            && let Some(opening) = self.opening(id)
+        {
+            opening.waiting_since = Tick::at(now_us);
         }
     }
 
     /// Handles a backend that has an older connection from the same port, usually in TIME-WAIT. The caller resets that
     /// connection, which frees the port on Linux. If the backend ignores the RST (RFC 1337), another port is tried.
     pub(super) fn on_port_in_use(&mut self, id: u32) {
-        let track = &mut self.tracks[id as usize];
-        track.probes = track.probes.saturating_add(1);
-        match track.probes {
+        let Some(opening) = self.opening(id) else { return };
+        opening.port_conflicts = opening.port_conflicts.saturating_add(1);
+        match opening.port_conflicts {
             conflicts if conflicts > MAX_PORT_CONFLICTS => {}
             conflicts if conflicts % 2 == 1 => self.queue_notice(id, Notice::Syn),
             _ => drop(self.queue_change(id, ForwardChange::PortInUse)),
@@ -195,17 +224,17 @@ impl Tracker {
     pub(super) fn on_direct_syn_retransmit(
         &mut self,
         now_us: u64,
-        id: u32,
-        shard: &Shard,
+        connection: &ForwardedView<'_>,
     ) -> Disposition {
-        let (timeout_us, has_next) = shard.prospects(id).unwrap_or_default();
-        let track = &mut self.tracks[id as usize];
-        track.used = Tick::at(now_us);
-        if track.probed.age_us(now_us) < timeout_us {
+        let Some(opening) = self.opening(connection.id()) else { return Disposition::Step };
+        opening.syn_at = Tick::at(now_us);
+        if opening.remaining_us(now_us, connection) > 0 {
             return Disposition::Step;
         }
-        self.abandon_backend(now_us, id, has_next);
-        if has_next { Disposition::Step } else { Disposition::Drop }
+
+        let change = connection.after_failure(connection.connect_timeout_us()).change;
+        self.abandon_backend(now_us, connection.id(), change);
+        if change.is_retry() { Disposition::Step } else { Disposition::Drop }
     }
 
     /// Holds a SYN until the older connection from the same port has ended.
@@ -228,10 +257,13 @@ impl Tracker {
     }
 
     /// Returns the copy of a connection's SYN for retransmission, and restarts its timer.
-    pub fn retransmit_syn(&mut self, now_us: u64, id: u32, shard: &Shard) -> Option<SynPacket> {
-        let due_us = self.next_attempt_us(now_us, id, shard);
-        let is_pending = self.tracks[id as usize].state.is_handshake();
-        self.copies.schedule(id, shard, due_us).filter(|_| is_pending).cloned()
+    pub fn retransmit_syn(
+        &mut self,
+        now_us: u64,
+        connection: &ForwardedView<'_>,
+    ) -> Option<SynPacket> {
+        let due_us = self.opening(connection.id())?.next_due_us(now_us, connection);
+        self.copies.schedule(connection, due_us).cloned()
     }
 
     pub(super) fn poll_syn_copies(&mut self, now_us: u64, shard: &Shard) {
@@ -241,6 +273,7 @@ impl Tracker {
         if now_us < copies.next_due_us {
             return;
         }
+
         copies.sent.retain(|copy| copy.is_pending(tracks, shard));
         // A copy remains due until it is sent or obsolete, so it is retried if a queue is full.
         copies.next_due_us = copies.sent.iter().map(|copy| copy.due_us).min().unwrap_or(u64::MAX);
@@ -249,24 +282,27 @@ impl Tracker {
             if self.changes.is_full() || self.notices.is_full() {
                 return;
             }
-            if due_us <= now_us {
-                self.time_out_syn(now_us, id, shard);
+            if due_us <= now_us
+                && let Some(connection) = shard.forwarded_view(id)
+            {
+                self.time_out_syn(now_us, &connection);
             }
         }
     }
 
-    fn time_out_syn(&mut self, now_us: u64, id: u32, shard: &Shard) {
-        let (timeout_us, _) = shard.prospects(id).unwrap_or_default();
+    fn time_out_syn(&mut self, now_us: u64, connection: &ForwardedView<'_>) {
+        let id = connection.id();
         if self.changes.iter().any(|(other, _)| *other == id) {
             return;
         }
-        let track = &mut self.tracks[id as usize];
-        if track.state == State::Refused {
-            (track.state, track.probed) = (State::SynSent, Tick::at(now_us));
-            self.queue_change(id, ForwardChange::NextRound);
-        } else if track.probed.age_us(now_us) >= timeout_us {
-            track.state = State::SynSent;
-            self.retry(now_us, id, timeout_us, shard);
+        let Some(opening) = self.opening(id) else { return };
+
+        if opening.state == State::Refused {
+            opening.state = State::SynSent;
+            self.abandon_backend(now_us, id, ForwardChange::NextRound);
+        } else if opening.remaining_us(now_us, connection) == 0 {
+            opening.state = State::SynSent;
+            self.report_failure(now_us, connection, connection.connect_timeout_us());
         } else {
             self.queue_notice(id, Notice::Syn);
         }

@@ -5,11 +5,12 @@
 
 use engine::seq::SeqNumber;
 use engine::settings::Keepalive;
-use engine::shard::{Forwarded, Shard, Why};
+use engine::shard::{ForwardedView, Shard, Why};
 
 use super::super::mirror::PASS_US;
+use super::phase::{Open, Opening, Phase, Tick};
 use super::state::State;
-use super::track::{BACKEND, CLIENT, Confidence, MAX_WINDOW, Reset, Tick, Track, UNKNOWN};
+use super::track::{BACKEND, CLIENT, MAX_WINDOW, Reset, Sight, Track, UNKNOWN};
 
 pub(super) const QUICK_PROBES: u8 = 3;
 /// Interval between two quick probes. Linux replies to at most one probe per 500 ms.
@@ -55,47 +56,77 @@ pub(in crate::replica::forwarder) struct Probe {
 impl Track {
     /// Returns the notice that is due for the connection, if any.
     pub fn due(&self, now_us: u64, id: u32, shard: &Shard) -> Option<Notice> {
-        let (silent_us, probed_us) = (self.used.age_us(now_us), self.probed.age_us(now_us));
-        if matches!(self.state, State::Vacant | State::Closed) || probed_us < QUICK_INTERVAL_US {
+        match &self.phase {
+            Phase::Vacant | Phase::Closed { .. } => None,
+            Phase::Opening(opening) => {
+                self.due_while_opening(now_us, opening, &shard.forwarded_view(id)?)
+            }
+            Phase::Open(open) if open.probed_at.age_us(now_us) < QUICK_INTERVAL_US => None,
+            Phase::Open(_) if self.quick_left > 0 => Some(Notice::QuickProbe),
+            Phase::Open(open) if open.active_at.age_us(now_us) < SUSPECT_US => None,
+            Phase::Open(open) => {
+                self.due_while_silent(now_us, open, &shard.forwarded_view(id)?, shard)
+            }
+        }
+    }
+
+    fn due_while_opening(
+        &self,
+        now_us: u64,
+        opening: &Opening,
+        connection: &ForwardedView<'_>,
+    ) -> Option<Notice> {
+        let waited_us = opening.waiting_since.age_us(now_us);
+        if waited_us < QUICK_INTERVAL_US {
             return None;
         }
         if self.quick_left > 0 {
             return Some(Notice::QuickProbe);
         }
-        if silent_us < SUSPECT_US {
-            return None;
+
+        if !self.sees_backend() {
+            let silent_us = waited_us.min(opening.syn_at.age_us(now_us));
+            return (silent_us > DIRECT_HANDSHAKE_US).then_some(Notice::Expire);
         }
-        let connection = shard.forwarded(id)?;
-        // A direct backend's FIN or RST bypasses this node, but a client that has received one rejects a probe.
-        let may_have_ended = connection.is_direct() && probed_us > silent_us;
-        if may_have_ended && self.state == State::Established && shard.is_forwarded_near_a_limit(id)
-        {
+        (waited_us > connection.connect_timeout_us() + HANDSHAKE_US).then_some(Notice::Abort)
+    }
+
+    fn due_while_silent(
+        &self,
+        now_us: u64,
+        open: &Open,
+        connection: &ForwardedView<'_>,
+        shard: &Shard,
+    ) -> Option<Notice> {
+        let silent_us = open.active_at.age_us(now_us);
+        let probed_us = open.probed_at.age_us(now_us);
+
+        // A direct backend's FIN or RST bypasses this node, but its client then rejects a probe.
+        let may_have_ended = !self.sees_backend() && probed_us > silent_us;
+        if may_have_ended && !open.is_half_closed && connection.is_near_a_limit() {
             return Some(Notice::QuickProbe);
         }
         if silent_us < QUICK_INTERVAL_US {
             return None;
         }
-        if self.state.is_handshake() && connection.is_direct() {
-            return (silent_us.min(probed_us) > DIRECT_HANDSHAKE_US).then_some(Notice::Expire);
-        }
-        if self.state.is_handshake() {
-            let timeout_us = shard.prospects(id).map_or(0, |(timeout_us, _)| timeout_us);
-            return (probed_us > timeout_us + HANDSHAKE_US).then_some(Notice::Abort);
-        }
-        let (idle_us, mut keepalive) = shard.forwarded_patience(id);
-        if let Some(max_us) = idle_us.filter(|max_us| silent_us > *max_us) {
+
+        if let Some(max_us) = connection.idle_timeout_us().filter(|max_us| silent_us > *max_us) {
             // A sample may have been lost, but the replies to a probe reveal any progress.
-            return match self.confidence {
-                Confidence::Sampled if probed_us > silent_us - max_us => Some(Notice::QuickProbe),
-                Confidence::Sampled if probed_us < PASS_US + QUICK_INTERVAL_US => None,
+            return match self.sight {
+                Sight::Samples if probed_us > silent_us - max_us => Some(Notice::QuickProbe),
+                Sight::Samples if probed_us < PASS_US + QUICK_INTERVAL_US => None,
                 _ => Some(Notice::Abort),
             };
         }
-        // Only this node can retransmit the PROXY header. It is sent again along with the client's reply to a probe.
-        if connection.introduced_at().is_some() && silent_us < HANDSHAKE_US && self.probes == 0 {
+
+        // Only this node can retransmit the PROXY header, which it does when the client replies.
+        let lacks_header = connection.introduced_at().is_some();
+        if lacks_header && silent_us < HANDSHAKE_US && open.unanswered_keepalives == 0 {
             return Some(Notice::QuickProbe);
         }
-        if connection.is_direct() && self.state == State::HalfClosed {
+
+        let mut keepalive = connection.keepalive();
+        if open.is_half_closed && !self.sees_backend() {
             if silent_us > EVICTION_US && self.should_evict(shard) {
                 return Some(Notice::Expire);
             }
@@ -104,23 +135,21 @@ impl Track {
             }
             keepalive.idle_us = TIME_WAIT_US;
         }
-        self.keepalive_due(silent_us, probed_us, &keepalive)
+        self.keepalive_due(now_us, open, &keepalive)
     }
 
-    fn keepalive_due(
-        &self,
-        silent_us: u64,
-        probed_us: u64,
-        keepalive: &Keepalive,
-    ) -> Option<Notice> {
-        if self.probes > 0 {
-            let gone = self.probes >= keepalive.probes;
-            let notice = if gone { Notice::Abort } else { Notice::Keepalive };
+    fn keepalive_due(&self, now_us: u64, open: &Open, keepalive: &Keepalive) -> Option<Notice> {
+        let probed_us = open.probed_at.age_us(now_us);
+        if open.unanswered_keepalives > 0 {
+            let is_gone = open.unanswered_keepalives >= keepalive.probes;
+            let notice = if is_gone { Notice::Abort } else { Notice::Keepalive };
             return (probed_us >= keepalive.interval_us).then_some(notice);
         }
-        let may_be_in_time_wait = self.inherited || self.state == State::HalfClosed;
+
+        let may_be_in_time_wait = self.inherited || open.is_half_closed;
         let min_us = if may_be_in_time_wait { TIME_WAIT_US } else { 0 };
-        (silent_us.min(probed_us) >= keepalive.idle_us.max(min_us)).then_some(Notice::Keepalive)
+        let quiet_us = probed_us.min(open.active_at.age_us(now_us));
+        (quiet_us >= keepalive.idle_us.max(min_us)).then_some(Notice::Keepalive)
     }
 
     /// Returns whether to evict a direct connection that the client has closed. Connections that the backend also seems
@@ -135,9 +164,12 @@ impl Track {
         if self.quick_left == 0 {
             self.quick_left = QUICK_PROBES;
         }
-        // During the handshake, `probed` holds the handshake timer instead of the time of the last probe.
-        self.quick_left == QUICK_PROBES
-            && (self.state.is_handshake() || self.probed.age_us(now_us) >= QUICK_INTERVAL_US)
+
+        let was_just_probed = matches!(
+            self.phase,
+            Phase::Open(open) if open.probed_at.age_us(now_us) < QUICK_INTERVAL_US
+        );
+        self.quick_left == QUICK_PROBES && !was_just_probed
     }
 
     /// Returns whether the client has failed to reply to a probe in time.
@@ -153,7 +185,9 @@ impl Track {
         self.endpoints[side].reset = Reset::None;
         let other = self.endpoints[1 - side];
         if !other.unanswered {
-            self.probes = 0;
+            if let Phase::Open(open) = &mut self.phase {
+                open.unanswered_keepalives = 0;
+            }
             if other.reset == Reset::None {
                 self.quick_left = 0;
             }
@@ -165,37 +199,45 @@ impl Track {
         &mut self,
         now_us: u64,
         notice: Notice,
-        connection: &Forwarded,
-        keepalive: &Keepalive,
+        connection: &ForwardedView<'_>,
     ) -> [Option<Probe>; 2] {
+        match &mut self.phase {
+            Phase::Opening(opening) if !opening.state.awaits_backend() => {
+                opening.waiting_since = Tick::at(now_us);
+            }
+            Phase::Open(open) => {
+                open.unanswered_keepalives += u8::from(notice == Notice::Keepalive);
+                open.probed_at = Tick::at(now_us);
+                open.has_shortcut = false;
+            }
+            _ => return [None; 2],
+        }
         if notice == Notice::Keepalive {
-            self.probes += 1;
             self.inherited = false;
         } else {
             self.quick_left = self.quick_left.saturating_sub(1);
         }
-        self.is_last_probe = self.probes > keepalive.probes.saturating_sub(LAST_PROBES).max(1);
-        (self.probed, self.has_shortcut) = (Tick::at(now_us), false);
+
         let mut probes = [CLIENT, BACKEND].map(|side| Some(self.probe_for(side, connection)));
         // A direct backend that has closed would reply with a RST, which would end the client's TIME-WAIT.
-        if self.state == State::SynReceived
-            || connection.is_direct() && self.state != State::Established
+        if self.state() == State::SynReceived
+            || !self.sees_backend() && self.state() != State::Established
         {
             probes[BACKEND] = None;
         }
         self.endpoints[CLIENT].unanswered = true;
-        self.endpoints[BACKEND].unanswered = probes[BACKEND].is_some() && !connection.is_direct();
+        self.endpoints[BACKEND].unanswered = probes[BACKEND].is_some() && self.sees_backend();
         probes
     }
 
-    pub fn probe_for(&self, side: usize, connection: &Forwarded) -> Probe {
+    pub fn probe_for(&self, side: usize, connection: &ForwardedView<'_>) -> Probe {
         let seq = self.expected_by(side, connection).map_or(PLACEHOLDER, |expected| expected - 1);
         let ack = self.probe_ack(side, connection);
         Probe { seq, ack, also_with_timestamps: self.endpoints[side].unanswered }
     }
 
     /// Returns a lower bound on the next sequence number that an endpoint expects, or `None` if it is unknown.
-    pub fn expected_by(&self, side: usize, connection: &Forwarded) -> Option<SeqNumber> {
+    pub fn expected_by(&self, side: usize, connection: &ForwardedView<'_>) -> Option<SeqNumber> {
         let acked = Some(self.endpoints[side].acked).filter(|acked| *acked != UNKNOWN)?;
         let lacks_header = side == BACKEND && acked == connection.first_byte();
         Some(acked - if lacks_header { connection.header().len() as u32 } else { 0 })
@@ -203,18 +245,18 @@ impl Track {
 
     /// Returns the ACK number for a probe. Many TCP stacks process a probe's ACK, so it covers only data that the other
     /// endpoint has acknowledged, except as a last resort before a reset.
-    pub fn probe_ack(&self, side: usize, connection: &Forwarded) -> SeqNumber {
+    pub fn probe_ack(&self, side: usize, connection: &ForwardedView<'_>) -> SeqNumber {
         let acked = self.endpoints[1 - side].acked;
         // A backend that considers the handshake complete stops retransmitting its SYN-ACK.
         let may_lack_syn =
-            side == BACKEND && self.state.is_handshake() && !self.endpoints[CLIENT].seen;
+            side == BACKEND && self.state().is_handshake() && !self.endpoints[CLIENT].seen;
         if acked == UNKNOWN || may_lack_syn {
             return PLACEHOLDER;
         }
-        if !connection.is_direct()
+        if self.sees_backend()
             || side == BACKEND
-            || self.state.is_handshake()
-            || self.is_last_probe
+            || self.state().is_handshake()
+            || self.is_last_probe(connection)
         {
             return acked;
         }
@@ -222,11 +264,17 @@ impl Track {
         acked - MAX_WINDOW - connection.first_byte().0 % (MAX_WINDOW / 2)
     }
 
+    /// Returns whether the most recent probe was one of the final ones before a reset.
+    fn is_last_probe(&self, connection: &ForwardedView<'_>) -> bool {
+        let ordinary = connection.keepalive().probes.saturating_sub(LAST_PROBES).max(1);
+        matches!(self.phase, Phase::Open(open) if open.unanswered_keepalives > ordinary)
+    }
+
     /// Records the reason why this node times out the connection.
     pub fn record_timeout_reason(&mut self, now_us: u64, idle_us: Option<u64>) {
-        let reason = if self.state.is_handshake() {
+        let reason = if self.state().is_handshake() {
             Why::ClientSilent
-        } else if idle_us.is_some_and(|max_us| self.used.age_us(now_us) > max_us) {
+        } else if idle_us.is_some_and(|max_us| self.phase.idle_us(now_us) > max_us) {
             Why::Limit
         } else if self.endpoints[CLIENT].unanswered {
             Why::ClientSilent

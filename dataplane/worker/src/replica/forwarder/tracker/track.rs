@@ -3,11 +3,12 @@
 //! Every segment is forwarded, and the endpoints validate it. These numbers affect only the node's view of the state.
 
 use engine::seq::SeqNumber;
-use engine::shard::{ForwardReport, Forwarded, Why};
+use engine::shard::{ForwardedView, Why};
 use engine::wire::plain::Plain;
 use engine::wire::segment::Segment;
 use engine::wire::tcp::Flags;
 
+use super::phase::{Phase, Tick};
 use super::probes::QUICK_PROBES;
 use super::state::{Event, State};
 
@@ -75,8 +76,23 @@ pub(super) enum Confidence {
     Learning,
     /// The numbers were learned mid-stream, so an endpoint may acknowledge data that this node has not seen.
     Learned,
-    /// The tracker sees only samples and a few packets, late and in any order.
-    Sampled,
+}
+
+/// Which packets of a connection the tracker sees.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Sight {
+    #[default]
+    BothDirections,
+    /// The backend responds directly to the client.
+    ClientOnly,
+    /// Only [samples](super::super::mirror) and a few packets, late and in any order.
+    Samples,
+}
+
+impl Sight {
+    fn of(connection: &ForwardedView<'_>) -> Sight {
+        if connection.is_direct() { Sight::ClientOnly } else { Sight::BothDirections }
+    }
 }
 
 /// The tracking state of one connection. It occupies exactly one cache line.
@@ -86,46 +102,18 @@ pub(super) struct Track {
     pub endpoints: [EndpointState; 2],
     /// Bytes that each endpoint has acknowledged since the last report. The counts can be negative while learning.
     pub bytes: [i64; 2],
-    /// The time of the last new data or new ACK. During the handshake, the time when it began.
-    pub used: Tick,
-    /// The time of the last probe. During the handshake, the time at which the current connection attempt began.
-    pub probed: Tick,
-    pub state: State,
+    pub phase: Phase,
+    pub sight: Sight,
     pub confidence: Confidence,
-    /// Common-case segments can be handled by [`Track::advance`] without further checks.
-    pub has_shortcut: bool,
     /// The connection was opened on another node, which may have seen its FINs.
     pub inherited: bool,
-    /// Number of unanswered keepalive probes or, while waiting for a backend, number of port conflicts.
-    pub probes: u8,
     /// Number of quick probes that remain to be sent.
     pub quick_left: u8,
-    /// The most recent probe was one of the final probes before a reset.
-    pub is_last_probe: bool,
     /// The reason why the connection is ending. Cleared once it has been reported.
     pub reason: Why,
 }
 
 const _: () = assert!(size_of::<Track>() == 64);
-
-/// A timestamp in units of 1024 µs, which wraps around after 50 days.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Tick(u32);
-
-impl Tick {
-    #[inline(always)]
-    pub fn at(now_us: u64) -> Tick {
-        Tick((now_us >> 10) as u32)
-    }
-
-    pub fn ago(now_us: u64, age_us: u64) -> Tick {
-        Tick(Tick::at(now_us).0.wrapping_sub((age_us >> 10).min(1 << 31) as u32))
-    }
-
-    pub fn age_us(self, now_us: u64) -> u64 {
-        u64::from(Tick::at(now_us).0.wrapping_sub(self.0)) << 10
-    }
-}
 
 /// Returns whether `number` is in the inclusive range from `first` to `last`.
 #[inline(always)]
@@ -139,49 +127,76 @@ pub(in crate::replica::forwarder) fn between(
 
 impl Track {
     /// Creates the state for a SYN that was just sent to a backend. `sent` is the sequence number after the SYN.
-    pub fn opened(now_us: u64, connection: &Forwarded, sent: SeqNumber) -> Track {
-        let state = if connection.is_direct() { State::SynReceived } else { State::SynSent };
-        let now = Tick::at(now_us);
-        let mut track = Track { state, used: now, probed: now, ..Track::default() };
+    pub fn opened(now_us: u64, connection: &ForwardedView<'_>, sent: SeqNumber) -> Track {
+        let sight = Sight::of(connection);
+        let state = if sight == Sight::ClientOnly { State::SynReceived } else { State::SynSent };
+
+        let mut track = Track { phase: Phase::new(now_us, state), sight, ..Track::default() };
         track.endpoints[CLIENT].sent = sent;
         track.endpoints[BACKEND].acked = connection.first_byte();
         track
     }
 
     /// Reconstructs a connection's state from what the previous primary has logged.
-    pub fn inherited(
-        now_us: u64,
-        idle_us: u64,
-        connection: &Forwarded,
-        logged: &ForwardReport,
-    ) -> Track {
+    pub fn inherited(now_us: u64, idle_us: u64, connection: &ForwardedView<'_>) -> Track {
+        let sight = Sight::of(connection);
+        let logged = connection.reported();
         let closer =
             [Why::ClientClosed, Why::ServerClosed].iter().position(|reason| *reason == logged.why);
         let state = match closer {
-            Some(CLIENT) if connection.is_direct() => State::HalfClosed,
+            Some(CLIENT) if sight == Sight::ClientOnly => State::HalfClosed,
             _ if connection.is_closed() => State::Closed,
             _ if connection.is_half_open() => State::Uncertain,
             Some(_) => State::HalfClosed,
             None => State::Established,
         };
-        let mut endpoints = [EndpointState::default(); 2];
-        let [client, backend] = logged.acked;
-        let backend = if backend == UNKNOWN { connection.first_byte() } else { backend };
-        (endpoints[CLIENT].acked, endpoints[CLIENT].sent) = (client, backend);
-        (endpoints[BACKEND].acked, endpoints[BACKEND].sent) = (backend, client);
-        if let Some(end) = closer.map(|closer| &mut endpoints[closer]) {
-            (end.has_fin, end.fin) = (true, end.sent);
+
+        // Nothing is known to be in flight, so each endpoint has sent what the other acknowledged.
+        let mut acked = logged.acked;
+        if acked[BACKEND] == UNKNOWN {
+            acked[BACKEND] = connection.first_byte();
         }
+        let mut endpoints = [CLIENT, BACKEND].map(|side| EndpointState {
+            acked: acked[side],
+            sent: acked[1 - side],
+            ..EndpointState::default()
+        });
+        if let Some(closer) = closer {
+            endpoints[closer].has_fin = true;
+            endpoints[closer].fin = endpoints[closer].sent;
+        }
+
+        let mut phase = Phase::new(now_us, state);
+        if let Phase::Open(open) = &mut phase {
+            open.active_at = Tick::ago(now_us, idle_us);
+            open.probed_at = Tick::at(now_us);
+        }
+
         Track {
             endpoints,
-            state,
+            phase,
+            sight,
             confidence: Confidence::Learning,
             inherited: true,
             quick_left: QUICK_PROBES,
-            used: Tick::ago(now_us, if state.is_open() { idle_us } else { 0 }),
-            probed: Tick::at(now_us),
             ..Track::default()
         }
+    }
+
+    #[inline(always)]
+    pub fn state(&self) -> State {
+        self.phase.state()
+    }
+
+    #[inline(always)]
+    pub fn sees_backend(&self) -> bool {
+        self.sight != Sight::ClientOnly
+    }
+
+    /// Records that the kernels of all nodes forward the connection from now on.
+    pub fn start_sampling(&mut self) {
+        self.sight = Sight::Samples;
+        self.confidence = Confidence::Learned;
     }
 
     /// The shortcut: tracks a segment that merely continues the stream. Returns false, with no
@@ -189,87 +204,110 @@ impl Track {
     ///
     /// The checksum is not verified, so if both directions are visible, no number advances beyond the data seen.
     #[inline(always)]
-    pub fn advance(
-        &mut self,
-        now_us: u64,
-        from_backend: bool,
-        direct: bool,
-        segment: &Plain<'_>,
-    ) -> bool {
-        if !self.has_shortcut || segment.fin() {
+    pub fn advance(&mut self, now_us: u64, from_backend: bool, segment: &Plain<'_>) -> bool {
+        if !self.phase.has_shortcut() || segment.fin() {
             return false;
         }
-        let (seq, ack, len) = (segment.seq(), segment.ack(), segment.payload.len() as u32);
-        if direct {
-            let (advance, continues) =
-                (ack - self.endpoints[CLIENT].acked, seq == self.endpoints[CLIENT].sent);
-            if continues && (advance != 0 || len != 0) {
-                self.used = Tick::at(now_us);
-                self.endpoints[CLIENT].acked = ack;
-                (self.endpoints[CLIENT].sent, self.endpoints[BACKEND].acked) =
-                    (seq + len, seq + len);
-                self.bytes[CLIENT] += i64::from(advance);
-                self.bytes[BACKEND] += i64::from(len);
-            }
-            return continues;
+        if !self.sees_backend() {
+            return self.advance_client_only(now_us, segment);
         }
-        let (from, to) = (usize::from(from_backend), usize::from(!from_backend));
-        let (sender, receiver) = (self.endpoints[from], self.endpoints[to]);
-        if !between(ack, sender.acked, receiver.sent) || !between(seq, receiver.acked, sender.sent)
+
+        let from = usize::from(from_backend);
+        let sender = self.endpoints[from];
+        let receiver = self.endpoints[usize::from(!from_backend)];
+        let ack = segment.ack();
+        if !between(ack, sender.acked, receiver.sent)
+            || !between(segment.seq(), receiver.acked, sender.sent)
         {
             return false;
         }
-        let sent = sender.sent.max(seq + len);
+
+        let sent = sender.sent.max(segment.seq() + segment.payload.len() as u32);
         if ack != sender.acked || sent != sender.sent {
-            self.used = Tick::at(now_us);
+            self.phase.record_activity(now_us);
             self.bytes[from] += i64::from(ack.0.wrapping_sub(sender.acked.0));
-            (self.endpoints[from].acked, self.endpoints[from].sent) = (ack, sent);
+            self.endpoints[from].acked = ack;
+            self.endpoints[from].sent = sent;
+        }
+        true
+    }
+
+    #[inline(always)]
+    fn advance_client_only(&mut self, now_us: u64, segment: &Plain<'_>) -> bool {
+        if segment.seq() != self.endpoints[CLIENT].sent {
+            return false;
+        }
+
+        let newly_acked = segment.ack() - self.endpoints[CLIENT].acked;
+        let len = segment.payload.len() as u32;
+        if newly_acked != 0 || len != 0 {
+            self.phase.record_activity(now_us);
+            self.endpoints[CLIENT].acked = segment.ack();
+            self.endpoints[CLIENT].sent = segment.seq() + len;
+            self.endpoints[BACKEND].acked = segment.seq() + len;
+            self.bytes[CLIENT] += i64::from(newly_acked);
+            self.bytes[BACKEND] += i64::from(len);
         }
         true
     }
 
     /// Updates the tracked numbers from a verified segment, and returns the resulting event.
-    pub fn observe(&mut self, now_us: u64, segment: &Observed, connection: &Forwarded) -> Event {
+    pub fn observe(
+        &mut self,
+        now_us: u64,
+        segment: &Observed,
+        connection: &ForwardedView<'_>,
+    ) -> Event {
         let Observed { from, flags, .. } = *segment;
         if from == CLIENT && flags.syn() && !flags.ack() && !flags.rst() {
             let is_same = segment.seq + 1 == connection.first_byte();
             return if is_same { Event::Syn } else { Event::NewSyn };
         }
-        if self.state == State::Vacant {
+        if self.state() == State::Vacant {
             return Event::Other;
         }
+
         if let Some(event) = self.observe_handshake(segment, connection) {
-            return event;
+            event
+        } else if flags.rst() {
+            self.observe_reset(segment, connection)
+        } else if flags.ack() && !flags.syn() && !self.state().awaits_backend() {
+            self.observe_stream(now_us, segment)
+        } else {
+            Event::Other
         }
-        if flags.rst() {
-            return self.observe_reset(segment, connection);
-        }
-        if !flags.ack() || flags.syn() || self.state.awaits_backend() {
+    }
+
+    /// Tracks a segment that carries data, a FIN or just an acknowledgment.
+    fn observe_stream(&mut self, now_us: u64, segment: &Observed) -> Event {
+        let from = segment.from;
+        self.record_reply(from);
+        let fins_acked = self.fins_acked();
+        let before = self.endpoints[from];
+
+        let plausible = match self.sight {
+            Sight::BothDirections if self.confidence == Confidence::Learning => self.learn(segment),
+            Sight::BothDirections => self.follow(segment),
+            Sight::ClientOnly => self.follow_direct(segment),
+            Sight::Samples => self.follow_samples(segment),
+        };
+        let has_unseen_jump = !plausible && !self.sees_backend();
+        self.track_fins(segment, !has_unseen_jump, fins_acked);
+
+        // Only the client's ACK completes the handshake.
+        if self.state().is_handshake() && !(plausible && from == CLIENT) {
             return Event::Other;
         }
-        self.record_reply(from);
-        let (fins_acked, before) = (self.fins_acked(), self.endpoints[from]);
-        let plausible = match self.confidence {
-            _ if connection.is_direct() => self.follow_direct(segment),
-            Confidence::Learning => self.learn(segment),
-            Confidence::Sampled => self.follow_samples(segment),
-            Confidence::Complete | Confidence::Learned => self.follow(segment),
-        };
-        self.track_fins(segment, plausible || !connection.is_direct(), fins_acked);
-        // Retransmissions do not count as activity, because they continue after the other endpoint has disappeared.
-        // While the numbers are being learned, a retransmission looks like new data, so only acknowledgments count.
-        let is_new = segment.end != segment.seq
+
+        // Retransmissions do not count as activity, because they continue after the other endpoint
+        // has disappeared. While the numbers are being learned, they look like new data.
+        let has_new_data = segment.end != segment.seq
             && segment.end.gt(before.sent)
             && self.confidence != Confidence::Learning;
-        let advances = is_new
-            || self.endpoints[from].acked != before.acked
-            || connection.is_direct() && !plausible;
-        if self.state.is_handshake() && !(plausible && from == CLIENT) {
-            return Event::Other;
+        if has_new_data || self.endpoints[from].acked != before.acked || has_unseen_jump {
+            self.phase.record_activity(now_us);
         }
-        if advances || self.state.is_handshake() {
-            self.used = Tick::at(now_us);
-        }
+
         match self.fins_acked() {
             [false, false] => Event::Open,
             [true, true] => Event::BothFinsAcked,
@@ -278,15 +316,20 @@ impl Track {
     }
 
     /// Classifies the backend's reply to the client's SYN. Returns `None` for any other segment.
-    fn observe_handshake(&mut self, segment: &Observed, connection: &Forwarded) -> Option<Event> {
+    fn observe_handshake(
+        &mut self,
+        segment: &Observed,
+        connection: &ForwardedView<'_>,
+    ) -> Option<Event> {
         let Observed { from, flags, ack, .. } = *segment;
-        if from != BACKEND || !self.state.is_handshake() {
+        if from != BACKEND || !self.state().is_handshake() {
             return None;
         }
+
         // The ACK must be acceptable as defined in RFC 9293 3.10.7.3.
         let acks_syn =
             flags.ack() && between(ack, connection.first_byte(), self.endpoints[CLIENT].sent);
-        let awaited = self.state.awaits_backend();
+        let awaited = self.state().awaits_backend();
         if flags.rst() {
             return match acks_syn && (awaited || self.may_await_backend()) {
                 true => Some(Event::Refusal),
@@ -296,6 +339,7 @@ impl Track {
         if !(acks_syn && flags.syn()) {
             return awaited.then_some(if flags.ack() { Event::OldAck } else { Event::Other });
         }
+
         let is_other = !awaited && self.endpoints[CLIENT].acked != segment.seq + 1;
         if is_other {
             // With SYN cookies, each SYN gets a different SYN-ACK, and the client may have accepted either one.
@@ -316,16 +360,19 @@ impl Track {
 
     /// Returns whether this is an inherited handshake in which neither endpoint has been seen to send more than a SYN.
     pub fn may_await_backend(&self) -> bool {
-        self.state == State::Uncertain
+        self.state() == State::Uncertain
             && !self.endpoints[CLIENT].seen
             && !self.endpoints[BACKEND].seen
     }
 
-    fn observe_reset(&mut self, segment: &Observed, connection: &Forwarded) -> Event {
-        let (from, seq) = (segment.from, segment.seq);
-        let (sender, receiver) = (self.endpoints[from], self.endpoints[1 - from]);
+    fn observe_reset(&mut self, segment: &Observed, connection: &ForwardedView<'_>) -> Event {
+        let from = segment.from;
+        let seq = segment.seq;
+        let sender = self.endpoints[from];
+        let receiver = self.endpoints[1 - from];
         let is_complete = self.confidence == Confidence::Complete;
-        let is_proof = if connection.is_direct() {
+
+        let is_proof = if !self.sees_backend() {
             is_complete && seq == receiver.acked
                 || sender.unanswered && seq == self.probe_ack(from, connection)
         } else {
@@ -338,9 +385,10 @@ impl Track {
                 && receiver.unanswered;
             is_exact && is_idle || sender.unanswered && (is_exact || both_reject)
         };
-        if !is_proof && self.state.awaits_backend() {
+        if !is_proof && self.state().awaits_backend() {
             return Event::Other;
         }
+
         // If both endpoints send a RST, the second may merely be a reaction to the first.
         if !sender.unanswered && receiver.reset != Reset::Unsolicited {
             self.endpoints[from].reset = Reset::Unsolicited;
@@ -350,9 +398,10 @@ impl Track {
         if !is_proof {
             return Event::InexactReset;
         }
+
         let unsolicited = self.endpoints.iter().position(|end| end.reset == Reset::Unsolicited);
         let unseen_close =
-            self.inherited || connection.is_direct() && self.state == State::HalfClosed;
+            self.inherited || !self.sees_backend() && self.state() == State::HalfClosed;
         self.reason = self.reason.or(match unsolicited {
             None if unseen_close => Why::Closed,
             _ => [Why::ClientReset, Why::ServerReset][unsolicited.unwrap_or(from)],
@@ -362,8 +411,10 @@ impl Track {
 
     /// Tracks a segment. Returns whether it acknowledges data that the peer has sent, which a blind attacker cannot do.
     fn follow(&mut self, segment: &Observed) -> bool {
-        let (from, to) = (segment.from, 1 - segment.from);
-        let (sender, receiver) = (self.endpoints[from], self.endpoints[to]);
+        let from = segment.from;
+        let to = 1 - segment.from;
+        let sender = self.endpoints[from];
+        let receiver = self.endpoints[to];
         if segment.end.in_window(receiver.acked, MAX_WINDOW) {
             self.endpoints[from].sent = sender.sent.max(segment.end);
         }
@@ -382,7 +433,8 @@ impl Track {
     /// so the next genuine one corrects a forged one.
     fn follow_samples(&mut self, segment: &Observed) -> bool {
         let from = segment.from;
-        let (sender, receiver) = (self.endpoints[from], self.endpoints[1 - from]);
+        let sender = self.endpoints[from];
+        let receiver = self.endpoints[1 - from];
         let settled = if receiver.seen { sender.acked.min(receiver.sent) } else { sender.acked };
         let plausible = !sender.seen || segment.ack.ge(settled);
         if !sender.seen || segment.end.gt(sender.sent) {
@@ -395,7 +447,8 @@ impl Track {
     }
 
     fn learn(&mut self, segment: &Observed) -> bool {
-        let (from, to) = (segment.from, 1 - segment.from);
+        let from = segment.from;
+        let to = 1 - segment.from;
         let receiver = self.endpoints[to];
         self.acknowledge(from, segment.ack);
         self.endpoints[from].sent = segment.end;
@@ -419,6 +472,7 @@ impl Track {
         if !(continues || is_near || is_learning) {
             return false;
         }
+
         if !continues {
             self.confidence = Confidence::Learned;
         } else if is_learning {
@@ -428,6 +482,7 @@ impl Track {
             // A new connection has replaced the one that these numbers belong to.
             (self.endpoints[CLIENT].acked, self.endpoints[BACKEND].acked) = (UNKNOWN, UNKNOWN);
         }
+
         // The ACK number cannot be validated, so use the latest one.
         if segment.ack != acked {
             self.endpoints[BACKEND].fin =
@@ -482,12 +537,13 @@ impl Track {
     }
 
     /// Returns whether the connection's state allows the shortcut and the fast path.
-    pub fn is_steady(&self, direct: bool) -> bool {
+    pub fn is_steady(&self) -> bool {
         let acked = self.fins_acked();
         let is_settled = |side: usize| {
             !self.endpoints[side].unanswered && self.endpoints[side].has_fin == acked[side]
         };
-        (self.state == State::Established || self.state == State::HalfClosed && !direct)
+        (self.state() == State::Established
+            || self.state() == State::HalfClosed && self.sees_backend())
             && self.confidence != Confidence::Learning
             && is_settled(CLIENT)
             && is_settled(BACKEND)

@@ -85,7 +85,7 @@ impl Tracker {
         if let Some(record) = self.offload.as_ref().and_then(|offload| offload.live(id)) {
             track.merge(now_us, record.progress());
         }
-        let state = match track.state {
+        let state = match track.state() {
             State::Vacant => return None,
             State::SynSent | State::Refused => tcp::State::SynSent,
             State::SynReceived | State::Uncertain => tcp::State::SynReceived,
@@ -93,6 +93,6 @@ impl Tracker {
             State::HalfClosed => tcp::State::Closing,
             State::Closed => tcp::State::TimeWait,
         };
-        Some(TrackStatus { state, idle_us: track.used.age_us(now_us), bytes: track.unreported() })
+        Some(TrackStatus { state, idle_us: track.phase.idle_us(now_us), bytes: track.unreported() })
     }
 }

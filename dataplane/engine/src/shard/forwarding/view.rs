@@ -1,0 +1,165 @@
+//! What the code that forwards a connection's packets needs to know about it.
+
+use std::ops::Deref;
+
+use super::super::Shard;
+use crate::forwarded::{ForwardChange, ForwardReport, Forwarded};
+use crate::group::view;
+use crate::pool::RetryRules;
+use crate::settings::Keepalive;
+
+/// A forwarded connection, together with the settings and limits that apply to it.
+#[derive(Clone, Copy)]
+pub struct ForwardedView<'a> {
+    shard: &'a Shard,
+    id: u32,
+    connection: &'a Forwarded,
+}
+
+/// What the caller must do after a backend has refused a connection or has not responded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct FollowUp {
+    /// The time to wait before the change, in microseconds.
+    pub pause_us: Option<u64>,
+    pub change: ForwardChange,
+}
+
+impl Shard {
+    #[inline(always)]
+    #[must_use]
+    pub fn forwarded_view(&self, id: u32) -> Option<ForwardedView<'_>> {
+        Some(ForwardedView { shard: self, id, connection: self.forwarded(id)? })
+    }
+
+    /// Declares that the caller continues the forwarded connections that are
+    /// [paused](ForwardedView::pause_us), [queued](Self::queues_forwarded) or
+    /// [aborted](ForwardedView::is_aborted). Otherwise, and before revision 2, the shard removes
+    /// such connections at once.
+    ///
+    /// All replicas must agree. Call this on a new or restored shard.
+    pub fn let_forwarded_wait(&mut self) {
+        self.forwarding.has_tracker = true;
+    }
+
+    /// Returns whether the shard keeps the forwarded connections that a command terminates.
+    #[must_use]
+    pub fn keeps_aborted(&self) -> bool {
+        self.forwarding.lets_clients_wait(self.revision())
+    }
+
+    /// Returns whether a retry has removed this connection so that its next SYN can join a queue.
+    #[must_use]
+    pub fn queues_forwarded(&self, removed: &Forwarded) -> bool {
+        self.forwarding.queued.position(&removed.client, removed.first_byte).is_some()
+    }
+}
+
+impl ForwardedView<'_> {
+    #[inline(always)]
+    #[must_use]
+    pub fn id(&self) -> u32 {
+        self.id
+    }
+
+    /// Returns the sum of all traffic reports.
+    #[inline]
+    #[must_use]
+    pub fn reported(&self) -> ForwardReport {
+        self.shard.forwarded_total(self.id)
+    }
+
+    /// Returns the shard time from the client's SYN to the shard's last step, in microseconds.
+    #[must_use]
+    pub fn age_us(&self) -> u64 {
+        self.shard.now.as_micros().saturating_sub(self.shard.forwarding.account(self.id).opened_us)
+    }
+
+    #[must_use]
+    pub fn idle_timeout_us(&self) -> Option<u64> {
+        self.shard.forwarded_patience(self.id).0
+    }
+
+    #[must_use]
+    pub fn keepalive(&self) -> Keepalive {
+        self.shard.forwarded_patience(self.id).1
+    }
+
+    /// Returns how long a backend may take to respond to the SYN, or 0 if the pool no longer exists.
+    #[must_use]
+    pub fn connect_timeout_us(&self) -> u64 {
+        self.rules().map_or(0, |rules| rules.connect_timeout_us)
+    }
+
+    /// Returns how to report that the current backend has failed, `elapsed_us` after the first try.
+    #[must_use]
+    pub fn after_failure(&self, elapsed_us: u64) -> FollowUp {
+        let at_once = |change| FollowUp { pause_us: None, change };
+        let Some(rules) = self.rules() else { return at_once(ForwardChange::Unanswered) };
+
+        let step_decides = self.shard.forwarding.lets_clients_wait(self.shard.revision());
+        if step_decides && !self.direct || self.has_next_backend(&self.shard.pools, rules) {
+            return at_once(ForwardChange::Refused);
+        }
+        match self.attempt.pause_us(rules, elapsed_us).filter(|_| !self.direct) {
+            None => at_once(ForwardChange::Unanswered),
+            pause_us => FollowUp { pause_us, change: ForwardChange::NextRound },
+        }
+    }
+
+    /// If the connection is between two rounds of attempts, returns the time after which the caller
+    /// must report [`ForwardChange::NextRound`]. Until then, the shard drops the client's SYN.
+    #[inline]
+    #[must_use]
+    pub fn pause_us(&self) -> Option<u64> {
+        self.is_paused.then(|| self.rules().unwrap_or_default().pause_us())
+    }
+
+    /// Returns whether a command has terminated the connection. The caller must stop forwarding its
+    /// packets, reset its endpoints, and then report [`ForwardChange::Ended`].
+    #[must_use]
+    pub fn is_aborted(&self) -> bool {
+        self.shard.forwarding.is_aborted(self.id)
+    }
+
+    /// Returns whether the connection's service or backend has reached half of its limit.
+    #[must_use]
+    pub fn is_near_a_limit(&self) -> bool {
+        self.limits().any(|(used, max)| used >= max / 2)
+    }
+
+    /// Returns whether the connection's service or backend has no room for another client.
+    #[must_use]
+    pub fn is_at_a_limit(&self) -> bool {
+        self.limits().any(|(used, max)| used >= max)
+    }
+
+    /// Returns the usage and the maximum of each connection limit.
+    fn limits(&self) -> impl Iterator<Item = (u32, u32)> {
+        let shard = self.shard;
+        let limits = [
+            shard.group.service_usage(&view!(shard, shard.relays.queues()), self.service),
+            shard.group.backend_usage(&shard.pools, self.pool.into(), self.index),
+        ];
+        limits.into_iter().flatten()
+    }
+
+    pub(super) fn rules(&self) -> Option<RetryRules> {
+        self.retry_rules(&self.shard.config, &self.shard.files, self.shard.revision())
+    }
+}
+
+impl Deref for ForwardedView<'_> {
+    type Target = Forwarded;
+
+    #[inline(always)]
+    fn deref(&self) -> &Forwarded {
+        self.connection
+    }
+}
+
+impl std::fmt::Debug for ForwardedView<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("ForwardedView").field(&self.id).field(self.connection).finish()
+    }
+}

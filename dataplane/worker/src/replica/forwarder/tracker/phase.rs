@@ -1,0 +1,139 @@
+//! A connection's [`State`], together with the timers and counts that exist only in that state.
+
+use super::probes::QUICK_INTERVAL_US;
+use super::state::State;
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) enum Phase {
+    #[default]
+    Vacant,
+    Opening(Opening),
+    Open(Open),
+    Closed {
+        since: Tick,
+    },
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Opening {
+    /// One of the [handshake](State::is_handshake) states.
+    pub state: State,
+    /// When the client's SYN arrived. On a direct connection, each retransmission counts.
+    pub syn_at: Tick,
+    /// Since when the node has been waiting for a reply, to a new backend's SYN or to a probe.
+    pub waiting_since: Tick,
+    /// The number of replies from older connections that had the same source port.
+    pub port_conflicts: u8,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Open {
+    /// The time of the last new data or new ACK.
+    pub active_at: Tick,
+    pub probed_at: Tick,
+    pub unanswered_keepalives: u8,
+    pub is_half_closed: bool,
+    /// Common-case segments can be handled by [`Track::advance`](super::Track::advance).
+    pub has_shortcut: bool,
+}
+
+impl Phase {
+    #[inline(always)]
+    pub fn state(&self) -> State {
+        match self {
+            Phase::Vacant => State::Vacant,
+            Phase::Opening(opening) => opening.state,
+            Phase::Open(open) if open.is_half_closed => State::HalfClosed,
+            Phase::Open(_) => State::Established,
+            Phase::Closed { .. } => State::Closed,
+        }
+    }
+
+    /// Moves to `state`. The timers continue unless that begins another phase.
+    #[inline]
+    pub fn enter(&mut self, now_us: u64, state: State) {
+        match self {
+            Phase::Opening(opening) if state.is_handshake() => opening.state = state,
+            Phase::Open(open) if state.is_open() => {
+                open.is_half_closed = state == State::HalfClosed
+            }
+            _ if self.state() == state => {}
+            _ => *self = Phase::new(now_us, state),
+        }
+    }
+
+    pub fn new(now_us: u64, state: State) -> Phase {
+        let now = Tick::at(now_us);
+        match state {
+            State::Vacant => Phase::Vacant,
+            State::SynSent | State::Refused | State::SynReceived | State::Uncertain => {
+                Phase::Opening(Opening {
+                    state,
+                    syn_at: now,
+                    waiting_since: now,
+                    port_conflicts: 0,
+                })
+            }
+            State::Established | State::HalfClosed => Phase::Open(Open {
+                active_at: now,
+                // This lets the first verification start immediately.
+                probed_at: Tick::ago(now_us, 2 * QUICK_INTERVAL_US),
+                unanswered_keepalives: 0,
+                is_half_closed: state == State::HalfClosed,
+                has_shortcut: false,
+            }),
+            State::Closed => Phase::Closed { since: now },
+        }
+    }
+
+    #[inline(always)]
+    pub fn has_shortcut(&self) -> bool {
+        matches!(self, Phase::Open(open) if open.has_shortcut)
+    }
+
+    #[inline(always)]
+    pub fn set_shortcut(&mut self, has_shortcut: bool) {
+        if let Phase::Open(open) = self {
+            open.has_shortcut = has_shortcut;
+        }
+    }
+
+    #[inline(always)]
+    pub fn record_activity(&mut self, now_us: u64) {
+        if let Phase::Open(open) = self {
+            open.active_at = Tick::at(now_us);
+        }
+    }
+
+    pub fn idle_us(&self, now_us: u64) -> u64 {
+        match self {
+            Phase::Vacant => 0,
+            Phase::Opening(opening) => opening.syn_at.age_us(now_us),
+            Phase::Open(open) => open.active_at.age_us(now_us),
+            Phase::Closed { since } => since.age_us(now_us),
+        }
+    }
+}
+
+/// A timestamp in units of 1024 µs, which wraps around after 50 days. It has no alignment, so that a
+/// phase needs no padding.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Tick([u8; 4]);
+
+impl Tick {
+    #[inline(always)]
+    pub fn at(now_us: u64) -> Tick {
+        Tick::ago(now_us, 0)
+    }
+
+    #[inline(always)]
+    pub fn ago(now_us: u64, age_us: u64) -> Tick {
+        let age = (age_us >> 10).min(1 << 31) as u32;
+        Tick(((now_us >> 10) as u32).wrapping_sub(age).to_ne_bytes())
+    }
+
+    #[inline]
+    pub fn age_us(self, now_us: u64) -> u64 {
+        u64::from(((now_us >> 10) as u32).wrapping_sub(u32::from_ne_bytes(self.0))) << 10
+    }
+}

@@ -1,0 +1,270 @@
+//! Decides what happens to each segment that the [shortcut](Tracker::advance) does not cover.
+
+use engine::seq::SeqNumber;
+use engine::shard::{ForwardChange, ForwardedView, Origin, Shard};
+use engine::wire::icmp_error::{IcmpError, IcmpErrorKind};
+use engine::wire::segment::Segment;
+use engine::wire::tcp::Flags;
+
+use super::super::header::{self, Header};
+use super::Tracker;
+use super::probes::PLACEHOLDER;
+use super::state::{Action, Event, State};
+use super::track::{BACKEND, CLIENT, Confidence, Observed};
+use crate::flow_cache::Progress;
+
+/// How the forwarder must handle a segment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::replica::forwarder) enum Disposition {
+    Forward,
+    /// Send the PROXY header first, and then the segment.
+    ForwardAfterHeader,
+    /// Rewrite the ACK number, because it lies within the PROXY header, which is invisible to the client.
+    ForwardWithFirstByteAcked,
+    Drop,
+    /// Queue the SYN for the shard's next step.
+    Step,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::replica::forwarder) struct Verdict {
+    pub disposition: Disposition,
+    /// If set, the node also sends the backend a RST with this sequence number.
+    pub reset_backend: Option<SeqNumber>,
+}
+
+impl From<Disposition> for Verdict {
+    fn from(disposition: Disposition) -> Verdict {
+        Verdict { disposition, reset_backend: None }
+    }
+}
+
+impl Tracker {
+    /// Tracks a segment whose checksums are valid, and decides how to handle it.
+    #[inline(never)]
+    pub(in crate::replica::forwarder) fn observe(
+        &mut self,
+        now_us: u64,
+        origin: Origin,
+        segment: &Segment<'_>,
+        shard: &Shard,
+    ) -> Verdict {
+        let id = origin.id;
+        let Some((connection, track)) =
+            shard.forwarded_view(id).zip(self.tracks.get_mut(id as usize))
+        else {
+            return Disposition::Drop.into();
+        };
+        if let Some(offload) = &mut self.offload {
+            offload.pull(now_us, id, track);
+        }
+
+        // The client of a half-open connection that is being removed will receive a RST, or open a
+        // new connection.
+        let is_client_syn = !origin.from_server && segment.flags.syn();
+        let is_removed = track.state() == State::Vacant && connection.is_half_open();
+        let is_late_write = !origin.from_server
+            && !segment.payload.is_empty()
+            && shard.outlasts_its_writer(&connection);
+        let verdict = if (is_removed || is_late_write) && !is_client_syn {
+            Disposition::Drop.into()
+        } else {
+            self.decide(now_us, Observed::of(origin.from_server, segment), segment, &connection)
+        };
+
+        if let Some(offload) = &mut self.offload {
+            offload.push(now_us, id, &mut self.tracks[id as usize], &connection);
+        }
+        verdict
+    }
+
+    #[inline(always)]
+    fn decide(
+        &mut self,
+        now_us: u64,
+        mut observed: Observed,
+        segment: &Segment<'_>,
+        connection: &ForwardedView<'_>,
+    ) -> Verdict {
+        let id = connection.id();
+        let track = &mut self.tracks[id as usize];
+        let uploaded = connection.reported().bytes_in.saturating_add_signed(track.bytes[BACKEND]);
+        let header = header::classify(&mut observed, connection, uploaded);
+        let disposition = match header {
+            Header::Forged => return Disposition::Drop.into(),
+            Header::Precedes => Disposition::ForwardAfterHeader,
+            Header::Unacknowledged => Disposition::ForwardWithFirstByteAcked,
+            Header::Absent | Header::Acknowledged => Disposition::Forward,
+        };
+
+        let was_probed = track.endpoints[observed.from].unanswered;
+        let event = track.observe(now_us, &observed, connection);
+        let (state, mut action) = track.state().next(event);
+        let has_replied = was_probed && !track.endpoints[observed.from].unanswered;
+        let has_taken_header =
+            header == Header::Acknowledged && track.endpoints[BACKEND].acked == observed.ack;
+        let verdict =
+            self.reset_verdict(&observed, event, connection).unwrap_or(disposition.into());
+
+        // If the client still has this connection, a SYN that waits for its end was forged or stale.
+        if has_replied && observed.from == CLIENT && state.is_open() {
+            self.take_held_syn(id);
+        }
+        self.set_state(now_us, state, connection);
+        if has_taken_header && state.is_open() {
+            self.queue_change(id, ForwardChange::HeaderTaken);
+        }
+
+        // A RST in reply to a probe must not trigger further probes.
+        if action == Action::Verify && was_probed {
+            action = Action::Forward;
+        }
+        self.execute(now_us, action, segment, connection).unwrap_or(verdict)
+    }
+
+    /// Executes an action of the state machine. Returns `None` if the segment may be forwarded.
+    #[inline(always)]
+    fn execute(
+        &mut self,
+        now_us: u64,
+        action: Action,
+        segment: &Segment<'_>,
+        connection: &ForwardedView<'_>,
+    ) -> Option<Verdict> {
+        let id = connection.id();
+        let disposition = match action {
+            Action::Forward => return None,
+            Action::Verify => {
+                self.start_verification(now_us, id);
+                return None;
+            }
+            Action::Drop => Disposition::Drop,
+            Action::Step if self.tracks[id as usize].sees_backend() => Disposition::Step,
+            Action::Step => self.on_direct_syn_retransmit(now_us, connection),
+            Action::Replace => self.replace(id),
+            Action::Challenge => self.challenge(now_us, id, segment),
+            Action::NextBackend => {
+                self.on_refusal(now_us, connection);
+                Disposition::Drop
+            }
+            Action::ClearPort => {
+                self.on_port_in_use(id);
+                let reset_backend = Some(segment.ack);
+                return Some(Verdict { disposition: Disposition::Drop, reset_backend });
+            }
+        };
+        Some(disposition.into())
+    }
+
+    /// Tracks the numbers of a packet that the kernel of any node has forwarded.
+    pub(in crate::replica::forwarder) fn observe_sample(
+        &mut self,
+        now_us: u64,
+        origin: Origin,
+        Progress { acked: ack, sent: end }: Progress,
+        connection: &ForwardedView<'_>,
+    ) {
+        let Some(track) =
+            self.tracks.get_mut(origin.id as usize).filter(|track| track.state().is_open())
+        else {
+            return;
+        };
+        let observed =
+            Observed { from: origin.from_server.into(), seq: end, end, ack, flags: Flags::ACK };
+        let event = track.observe(now_us, &observed, connection);
+        let (state, _) = track.state().next(event);
+        self.set_state(now_us, state, connection);
+    }
+
+    /// Overrides the verdict for a RST if the receiving endpoint would not accept its sequence number.
+    fn reset_verdict(
+        &self,
+        reset: &Observed,
+        event: Event,
+        connection: &ForwardedView<'_>,
+    ) -> Option<Verdict> {
+        if !reset.flags.rst() {
+            return None;
+        }
+        if reset.seq == PLACEHOLDER {
+            return Some(Disposition::Drop.into());
+        }
+
+        let track = &self.tracks[connection.id() as usize];
+        let expected = track.expected_by(BACKEND, connection);
+        if reset.from != CLIENT || event != Event::Reset || expected == Some(reset.seq) {
+            return None;
+        }
+
+        Some(if track.sees_backend() {
+            // The backend may not have received the PROXY header.
+            Verdict { disposition: Disposition::Forward, reset_backend: expected }
+        } else {
+            // The RST is a reply to a probe. The backend needs none if the client has closed.
+            let reset_backend = expected.filter(|_| track.state() != State::HalfClosed);
+            Verdict { disposition: Disposition::Drop, reset_backend }
+        })
+    }
+
+    /// Removes a connection ahead of the step that processes a new SYN from the same port.
+    fn replace(&mut self, id: u32) -> Disposition {
+        self.take_held_syn(id);
+        self.queue_change(id, ForwardChange::Ended);
+        Disposition::Step
+    }
+
+    /// Handles a SYN from the port of a connection that may still be open at both endpoints.
+    fn challenge(&mut self, now_us: u64, id: u32, syn: &Segment<'_>) -> Disposition {
+        let track = &mut self.tracks[id as usize];
+        let is_released = !track.sees_backend() && track.state() == State::HalfClosed;
+        if is_released && track.backend_seems_closed() {
+            return self.replace(id);
+        }
+
+        // A NAT that has reused the port may drop the probes.
+        if track.client_ignores_probes() {
+            if is_released || track.state().is_handshake() {
+                return self.replace(id);
+            }
+            if !track.sees_backend() {
+                // Let the backend decide. The client's next segment reveals the outcome.
+                track.confidence = Confidence::Learning;
+                track.inherited = false;
+                track.phase.set_shortcut(false);
+                return Disposition::Forward;
+            }
+        }
+
+        self.hold_syn(now_us, id, syn);
+        self.start_verification(now_us, id);
+        Disposition::Drop
+    }
+
+    /// Tracks an ICMP error about a packet sent to a backend. Returns whether the error rejects the client's SYN.
+    pub fn observe_error(
+        &mut self,
+        now_us: u64,
+        id: u32,
+        error: &IcmpError,
+        shard: &Shard,
+    ) -> bool {
+        let (Some(connection), Some(track)) =
+            (shard.forwarded_view(id), self.tracks.get_mut(id as usize))
+        else {
+            return false;
+        };
+
+        let is_about_syn =
+            error.seq + 1 + connection.header().len() as u32 == connection.first_byte();
+        let is_awaited = track.state().awaits_backend() || track.may_await_backend();
+        if !is_about_syn || !is_awaited || matches!(error.kind, IcmpErrorKind::TooBig { .. }) {
+            return false;
+        }
+
+        if let (state, Action::NextBackend) = track.state().next(Event::Refusal) {
+            track.phase.enter(now_us, state);
+            self.on_refusal(now_us, &connection);
+        }
+        true
+    }
+}
