@@ -6,7 +6,7 @@ use crate::ids::{BatchNumber, Epoch, Incarnation, Link, MAX_PEERS, PeerIndex};
 
 /// Counts the additions to the current log version. A primary writes a newer record only if all of its partners can apply
 /// it, so nodes of different revisions remain in sync.
-pub const LOG_REVISION: u8 = 1;
+pub const LOG_REVISION: u8 = 2;
 
 /// Whether a primary holds its packets in the gate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

@@ -33,8 +33,8 @@ use crate::mailbox::Mailbox;
 use crate::monitor::unserved::Unserved;
 use crate::nic::Nic;
 use crate::query::{self, Query};
-use crate::replica::Replica;
 use crate::replica::handshakes::Handshakes;
+use crate::replica::{HeldSegments, Replica};
 use crate::worker::{FRAMES_PER_RECEIVE, Worker};
 
 /// Transmit queue capacity in frames, on top of the frames that the gate may release at once.
@@ -160,6 +160,7 @@ pub fn build_on<N: Nic, S: ControlPlane>(
             probe: None,
             dispatches_from: None,
             limits: Limits::default(),
+            held: HeldSegments::new(),
             counters: Counters::default(),
             recorder: Recorder::new(layout.groups),
             events: Events::new(index, event_sender.clone(), end_sender.clone()),
@@ -242,7 +243,7 @@ impl PortBuilder<'_> {
             let queues = self.queues.links[link.index()];
             port(Path::Link(link), nic, net, ArrayVec::new(), queues, QUEUE_FRAMES)
         });
-        Ports { lan, links: links.collect(), links_idle: true }
+        Ports { lan, links: links.collect(), links_idle: true, lan_idle: true }
     }
 }
 

@@ -211,6 +211,11 @@ impl Events {
         self.ends.try_send(ended).is_ok()
     }
 
+    /// Returns whether the connection log has fallen behind, so that it may soon lose records.
+    pub fn has_many_ends(&self) -> bool {
+        self.ends.len() > ENDS_CAPACITY / 8
+    }
+
     /// Emits an event that concerns the whole node.
     pub fn emit(&mut self, now_us: u64, event: Event) {
         self.emit_for_group(None, now_us, event);

@@ -9,12 +9,18 @@
 //! - The limits per source apply to the client in a PROXY header, instead of the proxy.
 //! - Slow start begins whenever a backend becomes available.
 //! - Overdue keepalive probes keep their interval, instead of being sent all at once.
+//!
+//! Revision 2 corrects the following:
+//!
+//! - A forwarded client pauses and queues like a relayed one, and keeps its retry rules in a reload.
+//! - If a backend has no free source port, another backend is used.
+//! - A forwarded connection that a command terminates remains until its endpoints have been reset.
 
 use super::Shard;
 use crate::time::Instant;
 
-/// The latest revision, which a new shard has. A snapshot of an earlier release has revision 0.
-pub const REVISION: u8 = 1;
+/// The latest revision, which a new shard has. A snapshot of release 0.4.0 or earlier has revision 0.
+pub const REVISION: u8 = 2;
 
 impl Shard {
     #[inline]

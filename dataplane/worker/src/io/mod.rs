@@ -11,6 +11,7 @@ pub(crate) mod lan_probe;
 pub(crate) mod limit;
 pub(crate) mod neighbors;
 mod ownership;
+mod pacer;
 pub(crate) mod passing;
 pub(crate) mod port;
 pub(crate) mod responses;
@@ -30,10 +31,12 @@ use crate::events::Events;
 use crate::latency::Recorder;
 use crate::nic::Nic;
 use crate::query::PeerAddresses;
+use crate::replica::HeldSegments;
 
 use self::lan_probe::LanProbe;
 use self::limit::RateLimit;
 pub(crate) use self::ownership::{Claim, Ownership};
+use self::pacer::Pacer;
 use self::port::Port;
 use self::rings::{Handoff, Rings};
 
@@ -66,6 +69,7 @@ pub(crate) struct Io<N: Nic> {
     /// The source MAC address for passing frames on to peers, if the switch delivers all groups' frames here.
     pub dispatches_from: Option<Mac>,
     pub limits: Limits,
+    pub held: HeldSegments<N::Frame>,
     pub counters: Counters,
     pub recorder: Recorder,
     pub events: Events,
@@ -85,13 +89,16 @@ pub(crate) struct Ports<N: Nic> {
     pub links: ArrayVec<Port<N>, MAX_LINKS>,
     /// Whether the last poll drained the receive queues of all links.
     pub links_idle: bool,
+    /// Whether the last poll drained the receive queue of the LAN.
+    pub lan_idle: bool,
 }
 
-/// Rate limits on the work that unknown hosts can cause.
+/// Rate limits on the work that unknown hosts can cause, and on the work that the node originates.
 pub(crate) struct Limits {
     pub echo: RateLimit,
     pub resets: RateLimit,
     pub icmp_errors: RateLimit,
+    pub pacer: Pacer,
 }
 
 impl Default for Limits {
@@ -100,6 +107,7 @@ impl Default for Limits {
             echo: RateLimit::per_second(ECHO_REPLIES_PER_SECOND),
             resets: RateLimit::per_second(RESETS_PER_SECOND),
             icmp_errors: RateLimit::per_second(ICMP_ERRORS_PER_SECOND),
+            pacer: Pacer::default(),
         }
     }
 }

@@ -127,6 +127,11 @@ impl<N: Nic> Port<N> {
         self.waiting() - self.refused
     }
 
+    /// Returns whether a few packets that can wait would neither delay nor displace the clients'.
+    pub fn has_spare_room(&self) -> bool {
+        self.backlog() < (4 * BURST).min(self.capacity / 2)
+    }
+
     /// Returns whether shards must wait for the NIC. A longer queue would only add latency, for bulk and interactive
     /// connections alike.
     #[inline]

@@ -3,26 +3,44 @@
 
 /// The work after which an iteration starts no further step. It takes roughly a millisecond.
 const WORK_PER_ITERATION: u64 = 1_000_000;
+/// The number of connections after which an iteration starts no further pass over a whole table.
+const ENTRIES_PER_ITERATION: usize = 4096;
 
 #[derive(Debug)]
-pub(crate) struct Budget(u64);
+pub(crate) struct Budget {
+    work: u64,
+    /// Passes have their own budget, so that busy clients cannot delay a command.
+    entries: usize,
+}
 
 impl Budget {
     /// The budget of shards that no poll loop runs.
-    pub const UNLIMITED: Budget = Budget(u64::MAX);
+    pub const UNLIMITED: Budget = Budget { work: u64::MAX, entries: usize::MAX };
 
     #[inline]
     pub fn renew(&mut self) {
-        self.0 = WORK_PER_ITERATION;
+        *self = Budget { work: WORK_PER_ITERATION, entries: ENTRIES_PER_ITERATION };
     }
 
     #[inline]
     pub fn charge(&mut self, work: u64) {
-        self.0 = self.0.saturating_sub(work);
+        self.work = self.work.saturating_sub(work);
     }
 
     #[inline]
     pub fn is_spent(&self) -> bool {
-        self.0 == 0
+        self.work == 0
+    }
+
+    /// Returns whether a pass over a table may start, and charges its entries.
+    pub fn admits_pass(&mut self, entries: usize) -> bool {
+        let is_admitted = !self.defers_passes();
+        self.entries = self.entries.saturating_sub(entries);
+        is_admitted
+    }
+
+    #[inline]
+    pub fn defers_passes(&self) -> bool {
+        self.entries == 0
     }
 }

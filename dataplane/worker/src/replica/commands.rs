@@ -1,6 +1,6 @@
 //! Backend commands from operators and health checks. They are logged, so their effects survive a takeover.
 
-use engine::shard::{ServerChange, ServerOrder, Shard};
+use engine::shard::{ServerChange, ServerOrder};
 
 use crate::checks::Findings;
 use crate::io::Io;
@@ -116,36 +116,5 @@ impl<N: Nic> Replica<N> {
             return self.log_and_step(index, now, input, io);
         }
         self.log_and_end(index, now, input, io, |shard, id| shard.is_forwarded_to(id, command))
-    }
-
-    /// Like [`log_and_step`](Self::log_and_step), for an input that removes the forwarded connections that match
-    /// `ends`. Their final reports are logged and their RSTs are sent first.
-    pub(super) fn log_and_end(
-        &mut self,
-        index: usize,
-        now: Now,
-        input: Input<'_>,
-        io: &mut Io<N>,
-        ends: impl Fn(&Shard, u32) -> bool,
-    ) -> bool {
-        let shard = &self.shards.slots[index].shard;
-        let ids: Vec<u32> =
-            (0..shard.forwarded_places().0 as u32).filter(|&id| ends(shard, id)).collect();
-        ids.iter().for_each(|&id| self.shards.slots[index].tracker.reclaim(now.local_us, id));
-        self.log_final_reports(&ids, index, now, io);
-        if !self.has_capacity(index, input.body_len(), true, io) {
-            return false;
-        }
-        let probes_after = self.routed.as_ref().map(|_| self.log.lsn);
-        self.shards.slots[index].reset_forwarded(
-            &ids,
-            probes_after,
-            now.local_us,
-            self.ownership.source,
-            io,
-        );
-        self.step_of(index).0.run(now, input.clone(), None, io);
-        self.shards.slots[index].update_mirror(&input);
-        true
     }
 }

@@ -4,7 +4,9 @@
 //! `tracker` interprets each packet and decides when a connection has ended. `notices` handles the tracker's timers and
 //! logs its changes, and `packets` builds the outgoing packets. In routed mode, `mirror` lets every node forward.
 
+mod ending;
 mod header;
+mod held;
 mod mirror;
 mod notices;
 mod packets;
@@ -28,12 +30,15 @@ use crate::nic::{BURST, Frame, Nic, RxChecksum};
 
 use super::Replica;
 use super::shards::{Slot, Waiting};
+use super::step::Now;
+pub(crate) use held::HeldSegments;
 pub(crate) use mirror::Mirror;
 use packets::{
-    Sender, forward, forward_error, forward_error_unchanged, forward_unchanged, forward_with_header,
+    Sender, forward, forward_error, forward_error_unchanged, forward_held, forward_unchanged,
+    forward_with_header,
 };
+use tracker::Disposition;
 pub(crate) use tracker::Tracker;
-use tracker::{BACKEND, Disposition};
 
 impl<N: Nic> Replica<N> {
     #[inline]
@@ -124,7 +129,7 @@ impl<N: Nic> Replica<N> {
 
     /// Starts forwarding when this node becomes active, beginning with the packets that are already queued.
     pub(super) fn start_forwarding(&mut self, now_us: u64, io: &mut Io<N>) {
-        let shard_now = self.shards.time(now_us);
+        let now = Now { shard: self.shards.time(now_us), local_us: now_us };
         for index in 0..self.shards.slots.len() {
             let slot = &mut self.shards.slots[index];
             let (cache, shards) = (io.node.flow_cache.as_ref(), self.config.shard.shards);
@@ -132,7 +137,7 @@ impl<N: Nic> Replica<N> {
             let records = cache
                 .filter(|_| !is_sampled)
                 .map(|cache| Partition::new(cache, slot.index, shards));
-            slot.tracker.begin(now_us, shard_now, &slot.shard, records, is_sampled);
+            slot.tracker.begin(now, &slot.shard, shards, records, is_sampled);
             if !slot.shard.has_forwarded() {
                 continue;
             }
@@ -188,8 +193,10 @@ impl<F: Frame> Slot<F> {
         let Some(connection) = self.shard.forwarded(origin.id) else { return Some(frame) };
 
         let verdict = self.tracker.observe(now_us, origin, &segment, &self.shard);
-        if let Some(seq) = verdict.reset_backend {
-            Sender { now_us, from, connection, io }.reset(BACKEND, seq);
+        for (side, reset) in verdict.resets.into_iter().enumerate() {
+            if let Some(seq) = reset {
+                Sender { now_us, from, connection, io }.reset(side, seq);
+            }
         }
         match verdict.disposition {
             Disposition::Step => return Some(frame),
@@ -198,6 +205,12 @@ impl<F: Frame> Slot<F> {
                 return None;
             }
             _ => {}
+        }
+
+        // The backend has a socket now, or the client's RST would overtake its data.
+        let ends_wait = if origin.from_server { !segment.flags.syn() } else { segment.flags.rst() };
+        if ends_wait && connection.introduced_at().is_some() && !connection.is_closed() {
+            forward_held(now_us, from, connection, io);
         }
 
         let ip_version = bytes[0] >> 4;

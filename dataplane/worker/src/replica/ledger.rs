@@ -60,7 +60,9 @@ impl<N: Nic> Replica<N> {
         };
         let waiting = GateQueue::ALL.into_iter().filter(|queue| gate.len_of(*queue) > 0);
         let sent = waiting.map(|queue| gate.last_released(queue)).fold(confirmed, Ord::min);
-        let slots = self.shards.slots.iter_mut();
+
+        // The new writer gets no client before the old writer has been sent all of its RSTs.
+        let slots = self.shards.slots.iter_mut().filter(|slot| !slot.tracker.owes_resets());
         slots.fold(false, |busy, slot| {
             slot.shard.membership().confirm_writers(logged.0, sent.0) | busy
         })

@@ -40,7 +40,7 @@ pub(crate) struct Routed<F> {
     pub(super) next_scan_us: u64,
 }
 
-fn weight_of(frame: &impl Frame) -> usize {
+pub(super) fn weight_of(frame: &impl Frame) -> usize {
     if frame.rx_mss().is_some() { GSO_WEIGHT } else { 1 }
 }
 
@@ -182,7 +182,7 @@ impl<N: Nic> Replica<N> {
     /// Does this iteration's work for routed mode. Returns whether there was any, or more is pending.
     #[inline(never)]
     pub fn poll_routed(&mut self, now_us: u64, io: &mut Io<N>) -> bool {
-        let is_busy = self.scan_mirrors(now_us, io) | self.send_final_probes(now_us, io);
+        let is_busy = self.scan_mirrors(now_us, io);
         let (primary, takes_queued) = (self.passes_to(io), self.takes_queued());
         let Some(routed) = &mut self.routed else { return false };
         let Io { ports, counters, .. } = io;

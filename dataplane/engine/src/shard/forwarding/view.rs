@@ -7,6 +7,7 @@ use crate::forwarded::{ForwardChange, ForwardReport, Forwarded};
 use crate::group::view;
 use crate::pool::RetryRules;
 use crate::settings::Keepalive;
+use crate::time::Instant;
 
 /// A forwarded connection, together with the settings and limits that apply to it.
 #[derive(Clone, Copy)]
@@ -69,10 +70,10 @@ impl ForwardedView<'_> {
         self.shard.forwarded_total(self.id)
     }
 
-    /// Returns the shard time from the client's SYN to the shard's last step, in microseconds.
+    /// Returns the shard time of the client's SYN.
     #[must_use]
-    pub fn age_us(&self) -> u64 {
-        self.shard.now.as_micros().saturating_sub(self.shard.forwarding.account(self.id).opened_us)
+    pub fn opened_at(&self) -> Instant {
+        Instant::from_micros(self.shard.forwarding.account(self.id).opened_us)
     }
 
     #[must_use]

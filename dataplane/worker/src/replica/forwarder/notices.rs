@@ -5,51 +5,83 @@ use arrayvec::ArrayVec;
 use engine::shard::{ForwardChange, Forwarded, NO_SLOT};
 use engine::wire::ethernet::{self, Mac};
 
-use replication::{GateMode, Lsn};
+use replication::GateMode;
 
 use super::packets::Sender;
 use super::tracker::{NOTICES_PER_ITERATION, Notice, SynPacket};
 use crate::clock::NS_PER_US;
 use crate::io::Io;
-use crate::nic::{BURST, Frame, Nic};
+use crate::nic::{Frame, Nic};
 use crate::replica::Replica;
 use crate::replica::input::{Input, MAX_CHANGES};
 use crate::replica::shards::{Slot, Waiting};
 use crate::replica::step::Now;
 
+/// A worker probes at most 20,000 connections per second.
+const PROBE_COST_US: u64 = 50;
+/// Resets are faster, because their replies are not forwarded, and a new writer waits for them.
+const RESET_COST_US: u64 = 20;
+/// The factor by which both slow down while the worker or the connection log is falling behind.
+const OVERLOAD_FACTOR: u64 = 8;
+
 impl<N: Nic> Replica<N> {
-    /// Handles a limited number of due notices. Returns whether more are pending.
+    /// Handles a limited number of due notices. Returns whether more can be handled at once.
     pub(in crate::replica) fn handle_notices(&mut self, now_us: u64, io: &mut Io<N>) -> bool {
-        let (mut budget, from) = (0..NOTICES_PER_ITERATION, self.ownership.source);
+        let mut budget = 0..NOTICES_PER_ITERATION;
+        let mut has_paced_work = false;
         for slot in &mut self.shards.slots {
-            while slot.tracker.has_notices() {
-                // Probes for many connections must not displace client packets from the transmit queue.
-                if budget.next().is_none() || io.ports.lan.backlog() >= 4 * BURST {
+            while !slot.tracker.notices.is_empty() {
+                if budget.next().is_none() || !io.ports.lan.has_spare_room() {
                     return true;
                 }
-                let Some((id, notice)) = slot.tracker.next_notice() else { break };
-                slot.handle_notice(now_us, from, id, notice, io);
+                let Some((id, notice)) = slot.tracker.notices.pop() else { break };
+                slot.handle_notice(now_us, self.ownership.source, id, notice, io);
             }
+            has_paced_work |= slot.tracker.owes_resets() || slot.tracker.has_expired_timers();
         }
-        false
+
+        has_paced_work && self.handle_paced(now_us, io)
     }
 
-    /// Sends a limited number of [final probes](super::Tracker::final_probes). Returns whether any were due.
-    pub(in crate::replica) fn send_final_probes(&mut self, now_us: u64, io: &mut Io<N>) -> bool {
-        let (log, from, mut is_busy) = (&self.log, self.ownership.source, false);
-        let is_due = |lsn| {
-            !log.holds_syns && (log.gate.mode() == GateMode::Open || lsn <= log.confirmed_by_all())
-        };
-        for slot in self.shards.slots.iter_mut().filter(|_| self.ownership.serves()) {
-            while io.ports.lan.backlog() < 4 * BURST
-                && let Some((_, connection, probes)) =
-                    slot.tracker.final_probes.pop_front_if(|(lsn, ..)| is_due(*lsn))
-            {
-                Sender { now_us, from, connection: &connection, io }.probe_endpoints(probes);
-                is_busy = true;
+    /// Sends the resets and probes that the pacer allows. The shards take turns.
+    #[inline(never)]
+    fn handle_paced(&mut self, now_us: u64, io: &mut Io<N>) -> bool {
+        io.limits.pacer.resume_later(now_us);
+        let is_overloaded = !io.ports.lan_idle || io.events.has_many_ends();
+        let factor = if is_overloaded { OVERLOAD_FACTOR } else { 1 };
+
+        for _ in 0..NOTICES_PER_ITERATION {
+            if !io.limits.pacer.has_credit(now_us) || !io.ports.lan.has_spare_room() {
+                return false;
             }
+            let mut turns = 0..self.shards.slots.len();
+            let Some((id, notice)) = turns.find_map(|_| self.take_turn(now_us)) else {
+                return false;
+            };
+
+            let cost_us = if notice == Notice::Reset { RESET_COST_US } else { PROBE_COST_US };
+            io.limits.pacer.charge(now_us, factor * cost_us);
+            let slot = &mut self.shards.slots[self.shards.paced_turn];
+            slot.handle_notice(now_us, self.ownership.source, id, notice, io);
         }
-        is_busy
+        true
+    }
+
+    /// Moves on to the next shard, and returns its most urgent paced work.
+    fn take_turn(&mut self, now_us: u64) -> Option<(u32, Notice)> {
+        self.shards.paced_turn = (self.shards.paced_turn + 1) % self.shards.slots.len();
+        let Slot { tracker, shard, .. } = &mut self.shards.slots[self.shards.paced_turn];
+
+        // Resets wait until no other node can forward the connection, or revive it in a takeover.
+        let is_confirmed = self.log.gate.mode() == GateMode::Open
+            || tracker.resets_after.is_none_or(|lsn| lsn <= self.log.confirmed_by_all());
+        if is_confirmed
+            && !self.log.holds_syns
+            && let Some(id) = tracker.next_reset()
+        {
+            return Some((id, Notice::Reset));
+        }
+        tracker.next_expired(now_us, shard)
     }
 
     /// Logs the pending changes to forwarded connections. Returns whether any are blocked by a full log.
@@ -60,15 +92,19 @@ impl<N: Nic> Replica<N> {
             if !slot.shard.has_forwarded() {
                 continue;
             }
-            slot.tracker.poll(now.local_us, &slot.shard, io.periods);
+            slot.tracker.poll(now, &slot.shard, io.periods);
             slot.tracker.count_offloaded(&mut io.counters);
-            let reported = self.log_reports(index, now, io);
-            blocked |= !reported;
-            if reported && !self.shards.slots[index].tracker.changes.is_empty() {
-                blocked |= !self.log_shard_changes(index, now, io);
-            }
+            blocked |= !self.log_tracked(index, now, io);
         }
         blocked
+    }
+
+    /// Logs a shard's pending reports and changes. Returns false if the log is full.
+    #[inline]
+    pub(super) fn log_tracked(&mut self, index: usize, now: Now, io: &mut Io<N>) -> bool {
+        self.log_reports(index, now, io)
+            && (self.shards.slots[index].tracker.changes.is_empty()
+                || self.log_shard_changes(index, now, io))
     }
 
     fn log_shard_changes(&mut self, index: usize, now: Now, io: &mut Io<N>) -> bool {
@@ -86,19 +122,16 @@ impl<N: Nic> Replica<N> {
                 opening.extend(shard.forwarded(id).map(|connection| (id, *connection)));
             }
         }
+
         if !self.log_and_step(index, now, Input::ForwardChanges(&changes), io) {
             return false;
         }
-        let (slot, now_us, from) =
-            (&mut self.shards.slots[index], now.local_us, self.ownership.source);
+
+        let slot = &mut self.shards.slots[index];
+        let now_us = now.local_us;
         slot.tracker.changes.clear();
         for (id, connection) in &opening {
-            if slot.shard.forwarded(*id).is_some() {
-                slot.handle_notice(now_us, from, *id, Notice::Syn, io);
-            } else {
-                slot.tracker.drop_connection(*id);
-                Sender { now_us, from, connection, io }.refuse();
-            }
+            slot.continue_attempt(now_us, self.ownership.source, *id, connection, io);
         }
         for (id, _) in changes.iter().filter(|(_, change)| *change == ForwardChange::Ended) {
             if let Some(syn) = slot.tracker.take_held_syn(*id) {
@@ -110,7 +143,31 @@ impl<N: Nic> Replica<N> {
 }
 
 impl<F: Frame> Slot<F> {
-    fn handle_notice<N: Nic<Frame = F>>(
+    /// Executes the step's decision after a failed try. `before` is the connection before the step.
+    fn continue_attempt<N: Nic<Frame = F>>(
+        &mut self,
+        now_us: u64,
+        from: Mac,
+        id: u32,
+        before: &Forwarded,
+        io: &mut Io<N>,
+    ) {
+        if let Some(connection) = self.shard.forwarded_view(id) {
+            return match connection.pause_us() {
+                Some(pause_us) => self.tracker.pause(now_us, &connection, pause_us),
+                None => self.handle_notice(now_us, from, id, Notice::Syn, io),
+            };
+        }
+
+        self.tracker.drop_connection(id);
+        if !self.shard.queues_forwarded(before) {
+            Sender { now_us, from, connection: before, io }.refuse();
+        } else if let Some(syn) = self.tracker.take_syn(id, before.first_byte()) {
+            self.queue_syn(now_us, &syn, io);
+        }
+    }
+
+    pub(super) fn handle_notice<N: Nic<Frame = F>>(
         &mut self,
         now_us: u64,
         from: Mac,
@@ -118,23 +175,23 @@ impl<F: Frame> Slot<F> {
         notice: Notice,
         io: &mut Io<N>,
     ) {
-        let Some(view) = self.shard.forwarded_view(id) else { return };
-        let connection = &{ *view };
+        let Some(connection) = &self.shard.forwarded_view(id) else { return };
         // The tracker must see the endpoints' replies.
         self.tracker.reclaim(now_us, id);
+
+        let mut sender = Sender { now_us, from, connection, io };
         match notice {
             Notice::QuickProbe | Notice::Keepalive => {
-                let probes = self.tracker.probe(now_us, notice, &view);
-                Sender { now_us, from, connection, io }.probe_endpoints(probes);
+                sender.probe_endpoints(self.tracker.probe(now_us, notice, connection));
             }
             Notice::Abort => {
-                self.reset_endpoints(id, None, now_us, from, io);
-                let was_open = self.tracker.time_out(now_us, id, connection, &self.shard);
-                io.counters.forwarded_silent += u64::from(was_open);
+                sender.tear_down(self.tracker.time_out(now_us, connection));
+                io.counters.forwarded_silent += u64::from(!connection.is_closed());
             }
+            Notice::Reset => sender.tear_down(self.tracker.reset_round(now_us, connection)),
             Notice::Expire => drop(self.tracker.queue_change(id, ForwardChange::Ended)),
             Notice::Syn => {
-                if let Some(syn) = self.tracker.retransmit_syn(now_us, &view) {
+                if let Some(syn) = self.tracker.retransmit_syn(now_us, connection) {
                     self.queue_syn(now_us, &syn, io);
                 }
             }
@@ -152,47 +209,5 @@ impl<F: Frame> Slot<F> {
             && frame.append(syn)
             && self.enqueue(Waiting { frame, slot: NO_SLOT }, now_us * NS_PER_US);
         io.counters.drop_back_pressure += u64::from(!is_queued);
-    }
-
-    /// Resets the forwarded connections that a command is about to terminate.
-    #[cold]
-    pub(in crate::replica) fn reset_forwarded<N: Nic>(
-        &mut self,
-        ids: &[u32],
-        probes_after: Option<Lsn>,
-        now_us: u64,
-        from: Mac,
-        io: &mut Io<N>,
-    ) {
-        for &id in ids {
-            self.reset_endpoints(id, probes_after, now_us, from, io);
-            self.tracker.drop_connection(id);
-        }
-    }
-
-    fn reset_endpoints<N: Nic>(
-        &mut self,
-        id: u32,
-        probes_after: Option<Lsn>,
-        now_us: u64,
-        from: Mac,
-        io: &mut Io<N>,
-    ) {
-        let Some(connection) = &self.shard.forwarded_view(id) else { return };
-        let mut sender = Sender { now_us, from, connection, io };
-        // The queue is full only if a whole table of connections has been ended within one lease.
-        let has_room = self.tracker.final_probes.len() < self.tracker.final_probes.capacity();
-        let probes_after = probes_after.filter(|_| has_room);
-        let endpoints = self.tracker.abort(id, connection);
-        for (side, (seqs, probe)) in endpoints.into_iter().enumerate() {
-            seqs.into_iter().flatten().for_each(|seq| sender.reset(side, seq));
-            if let (Some(probe), None) = (probe, probes_after) {
-                sender.probe(side, probe);
-            }
-        }
-        let probes = endpoints.map(|(_, probe)| probe);
-        if let Some(lsn) = probes_after.filter(|_| probes.iter().any(Option::is_some)) {
-            self.tracker.final_probes.push_back((lsn, **connection, probes));
-        }
     }
 }

@@ -13,7 +13,7 @@ use engine::wire::segment::{MAX_HEADER_LEN, Segment, SegmentHeader, ip_header_le
 use engine::wire::tcp::{Flags, Options, Timestamps};
 use engine::wire::{Checksums, ethernet};
 
-use super::tracker::{CLIENT, Disposition, Probe};
+use super::tracker::{CLIENT, Disposition, Probe, Teardown};
 use crate::io::{Io, Ports};
 use crate::nic::{Frame, Nic};
 
@@ -28,11 +28,22 @@ pub(super) struct Sender<'a, N: Nic> {
 impl<N: Nic> Sender<'_, N> {
     pub fn probe_endpoints(&mut self, probes: [Option<Probe>; 2]) {
         for (side, probe) in probes.into_iter().enumerate() {
-            probe.into_iter().for_each(|probe| self.probe(side, probe));
+            if let Some(probe) = probe {
+                self.probe(side, probe);
+            }
         }
     }
 
-    pub fn probe(&mut self, side: usize, probe: Probe) {
+    pub fn tear_down(&mut self, teardowns: [Teardown; 2]) {
+        for (side, teardown) in teardowns.iter().enumerate() {
+            for seq in teardown.resets.into_iter().flatten() {
+                self.reset(side, seq);
+            }
+        }
+        self.probe_endpoints(teardowns.map(|teardown| teardown.probe));
+    }
+
+    fn probe(&mut self, side: usize, probe: Probe) {
         self.send(side, (probe.seq, probe.ack), Flags::ACK, None);
         if probe.also_with_timestamps {
             // Some TCP stacks accept a segment whose sequence number is one too low, and would record its timestamp.
@@ -131,7 +142,7 @@ pub(super) fn forward_unchanged<N: Nic>(
     lan.forward(now_us, frame, from, to, counters);
 }
 
-/// Forwards a packet while the backend may not have received the PROXY header yet.
+/// Forwards a packet while the backend may lack the PROXY header or the last ACK of the handshake.
 #[cold]
 pub(super) fn forward_with_header<N: Nic>(
     now_us: u64,
@@ -148,21 +159,36 @@ pub(super) fn forward_with_header<N: Nic>(
         tcp.into_iter().for_each(|tcp| acknowledge(tcp, first_byte));
         return forward(now_us, from, frame, ip_len, &connection.client, io);
     }
+
+    // A SYN cookie stores its options in the timestamp, so the client's must be copied.
     let packet = frame.bytes().get(ethernet::HEADER_LEN..).unwrap_or_default();
     if let Ok(segment) = Segment::parse(packet, Checksums::Trusted) {
         let header = connection.header();
         let timestamps = segment.options.timestamps;
         let header_segment = SegmentHeader {
-            flow: connection.server,
+            flow: connection.ends_at_server(),
             seq: first_byte - header.len() as u32,
             ack: segment.ack,
-            flags: Flags::ACK | Flags::PSH,
+            flags: if header.is_empty() { Flags::ACK } else { Flags::ACK | Flags::PSH },
             window: segment.window,
             options: Options { timestamps, ..Options::default() },
         };
         send_generated(now_us, from, &header_segment, &header, connection.server.remote.addr, io);
     }
-    forward(now_us, from, frame, ip_len, &connection.server, io);
+
+    match disposition {
+        Disposition::RepeatHandshake => {}
+        Disposition::Hold => io.held.hold(now_us, frame, ip_len, connection),
+        _ => forward(now_us, from, frame, ip_len, &connection.server, io),
+    }
+}
+
+/// Forwards the client's segments that have been waiting behind the PROXY header.
+#[cold]
+pub(super) fn forward_held<N: Nic>(now_us: u64, from: Mac, connection: &Forwarded, io: &mut Io<N>) {
+    while let Some(held) = io.held.take(connection) {
+        forward(now_us, from, held.frame, held.ip_len, &connection.server, io);
+    }
 }
 
 /// Forwards an ICMP error to the endpoint whose packet caused it.

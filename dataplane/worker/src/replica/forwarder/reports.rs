@@ -22,22 +22,6 @@ impl<N: Nic> Replica<N> {
         logged
     }
 
-    /// Logs the final reports of the connections that a command is about to terminate, as far as log space permits.
-    #[cold]
-    pub(in crate::replica) fn log_final_reports(
-        &mut self,
-        ids: &[u32],
-        index: usize,
-        now: Now,
-        io: &mut Io<N>,
-    ) {
-        for ids in ids.chunks(MAX_CHANGES) {
-            if !self.log_reports_of(index, ids, now, io) {
-                return;
-            }
-        }
-    }
-
     fn log_reports_of(&mut self, index: usize, ids: &[u32], now: Now, io: &mut Io<N>) -> bool {
         let slot = &self.shards.slots[index];
         // A connection may be closed and removed in one record.

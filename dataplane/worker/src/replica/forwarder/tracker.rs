@@ -1,15 +1,23 @@
 //! Tracks a shard's forwarded connections on the active node. This state is not replicated. The tracker logs only what
 //! the shard and the next primary need, as [`ForwardChange`]s and reports.
 //!
-//! `state` contains the transition table, `track` the sequence number tracking, `probes` the timers, `opening` the
-//! search for a backend, `traffic` the reports, and `offload` the exchange with the kernel's fast path.
+//! | module | responsibility |
+//! |---|---|
+//! | `state`, `phase` | the transition table, and the data of each state |
+//! | `segments`, `track` | the verdict on a segment, and the sequence numbers |
+//! | `opening`, `cookies` | the handshake, and backends that hold a connection only as a SYN cookie |
+//! | `timers`, `probes`, `resets` | what the node sends on its own |
+//! | `traffic`, `offload` | the reports, and the exchange with the kernel's fast path |
 
+mod cookies;
 mod offload;
 mod opening;
 mod phase;
 mod probes;
+mod resets;
 mod segments;
 mod state;
+mod timers;
 mod track;
 mod traffic;
 
@@ -17,7 +25,6 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use arrayvec::ArrayVec;
-use engine::seq::SeqNumber;
 use engine::shard::{ForwardChange, Forwarded, ForwardedView, Origin, Shard};
 use engine::time::Instant;
 use engine::wire::plain::Plain;
@@ -25,23 +32,23 @@ use replication::Lsn;
 
 use super::super::input::MAX_CHANGES;
 use crate::flow_cache::Partition;
+use crate::replica::step::Now;
 use offload::Offload;
 use opening::SynCopies;
 pub(super) use opening::SynPacket;
 use phase::Phase;
-use probes::QUICK_PROBES;
 pub(super) use probes::{Notice, Probe};
+pub(super) use resets::Teardown;
 pub(super) use segments::Disposition;
 use state::State;
+use timers::{AUDIT_DELAY_US, AUDIT_INTERVAL_US};
+use track::Track;
 pub(super) use track::{BACKEND, CLIENT, Observed, between};
-use track::{Track, UNKNOWN};
 
-/// How long a closed connection is retained, in case the last ACK is lost.
-const LINGER_US: u64 = 1_000_000;
 const REPORT_INTERVAL_US: u64 = 1_000_000;
-/// Maximum number of connections visited in one scan.
-const SCAN_BATCH: usize = 256;
 pub(super) const NOTICES_PER_ITERATION: usize = 16;
+/// The capacity of the list of expired timers. It lasts from one scan to the next.
+const MAX_EXPIRED: usize = 64;
 
 /// This node's tracking state for a shard's forwarded connections.
 #[derive(Debug, Default)]
@@ -53,16 +60,24 @@ pub(crate) struct Tracker {
     offload: Option<Offload>,
     /// Whether most packets of open connections arrive only as [samples](super::mirror).
     is_sampled: bool,
-    /// The probes for each side of the connections that a command has ended. They wait until no node forwards the
-    /// connection anymore, because the reply must get a RST.
-    pub(super) final_probes: VecDeque<(Lsn, Forwarded, [Option<Probe>; 2])>,
+    /// The shard time of the last poll.
+    shard_now: Instant,
     /// Changes that have not been logged yet.
     pub(super) changes: ArrayVec<(u32, ForwardChange), MAX_CHANGES>,
     /// Connections whose periodic report is due.
     reports_due: ArrayVec<u32, MAX_CHANGES>,
-    notices: ArrayVec<(u32, Notice), NOTICES_PER_ITERATION>,
-    /// IDs of the inherited connections that have not been probed yet.
-    inherited: Range<usize>,
+    /// The notices that a client is waiting for.
+    pub(super) notices: ArrayVec<(u32, Notice), NOTICES_PER_ITERATION>,
+    /// Connections whose timers have expired, oldest first.
+    expired: ArrayVec<u32, MAX_EXPIRED>,
+    /// The IDs among which aborted connections may still await their first reset.
+    unreset: Range<usize>,
+    /// The log position that aborted them.
+    pub(super) resets_after: Option<Lsn>,
+    /// The IDs of the inherited connections that the audit has not reached.
+    unaudited: Range<usize>,
+    next_audit_us: u64,
+    audit_interval_us: u64,
     scan_index: usize,
     /// Whether the current pass over the table collects reports, and the earliest start of the next such pass.
     is_reporting: bool,
@@ -70,36 +85,40 @@ pub(crate) struct Tracker {
 }
 
 impl Tracker {
-    /// Starts tracking when this node becomes active. Probes all connections, because the logged state may be stale.
+    /// Starts tracking when this node becomes active. The logged sequence numbers may be stale, and
+    /// are corrected by the traffic. The group has `shards` shards.
     pub fn begin(
         &mut self,
-        now_us: u64,
-        shard_now: Instant,
+        now: Now,
         shard: &Shard,
+        shards: u16,
         records: Option<Partition>,
         is_sampled: bool,
     ) {
         let (count, _) = shard.forwarded_places();
         *self = Tracker {
-            inherited: 0..count,
             offload: records.map(Offload::new),
             is_sampled,
+            shard_now: now.shard,
+            unaudited: 0..count,
+            next_audit_us: now.local_us + AUDIT_DELAY_US,
+            audit_interval_us: AUDIT_INTERVAL_US * u64::from(shards),
             ..Tracker::default()
         };
         self.reserve(shard);
+
         for id in 0..count as u32 {
             let mut track = shard.forwarded_view(id).map_or_else(Track::default, |connection| {
                 // The connection may have been active for a while after its last report.
-                let idle_us = shard_now
-                    .since_us(shard.forwarded_active_at(id))
-                    .saturating_sub(2 * REPORT_INTERVAL_US);
-                Track::inherited(now_us, idle_us, &connection)
+                let reported_us = now.shard.since_us(shard.forwarded_active_at(id));
+                let idle_us = reported_us.saturating_sub(2 * REPORT_INTERVAL_US);
+                Track::inherited(now.local_us, idle_us, &connection)
             });
-            if track.state() == State::Closed {
-                self.lingering.push_back(id);
-            }
-            if is_sampled && track.state().is_open() {
-                track.start_sampling();
+            match track.state() {
+                State::Closed => self.lingering.push_back(id),
+                State::Aborted => self.unreset = 0..count,
+                state if is_sampled && state.is_open() => track.start_sampling(),
+                _ => {}
             }
             self.tracks.push(track);
         }
@@ -110,9 +129,6 @@ impl Tracker {
         let (_, capacity) = shard.forwarded_places();
         self.tracks.reserve(capacity.saturating_sub(self.tracks.len()));
         self.lingering.reserve(capacity.saturating_sub(self.lingering.len()));
-        if self.is_sampled {
-            self.final_probes.reserve(capacity.saturating_sub(self.final_probes.len()));
-        }
         if capacity > 0 {
             self.copies.reserve();
         }
@@ -153,11 +169,12 @@ impl Tracker {
 
         let is_logged = !connection.is_half_open() && connection.introduced_at().is_none();
         track.phase.set_shortcut(is_logged && track.is_steady());
+
         // The previous primary may have seen the other FIN.
-        let may_be_last_fin = track.inherited
-            && track.sees_backend()
-            && state == State::HalfClosed
-            && before != state;
+        if track.inherited && track.sees_backend() && state == State::HalfClosed && before != state
+        {
+            track.verify_soon(now_us);
+        }
 
         if before.awaits_backend() && state == State::SynReceived {
             // The client is about to receive this backend's SYN-ACK, so no other backend may be tried.
@@ -165,9 +182,6 @@ impl Tracker {
         }
         if state == State::Closed && before != state {
             return self.close(id, before);
-        }
-        if may_be_last_fin {
-            self.start_verification(now_us, id);
         }
         self.report_state(id, connection);
     }
@@ -241,73 +255,6 @@ impl Tracker {
         self.changes.retain(|(other, _)| *other != id);
     }
 
-    /// Runs the timers, and scans the next `scans` parts of the connection table.
-    pub fn poll(&mut self, now_us: u64, shard: &Shard, scans: u64) {
-        while let Some(&id) = self.lingering.front() {
-            if let Phase::Closed { since } = self.tracks[id as usize].phase {
-                let lingers =
-                    since.age_us(now_us) < LINGER_US && self.lingering.len() <= shard.most_closed();
-                if lingers || !self.queue_change(id, ForwardChange::Ended) {
-                    break;
-                }
-            }
-            self.lingering.pop_front();
-        }
-        self.poll_syn_copies(now_us, shard);
-        if self.inherited.is_empty() {
-            (0..scans).for_each(|_| self.scan(now_us, shard));
-        }
-    }
-
-    fn scan(&mut self, now_us: u64, shard: &Shard) {
-        for _ in 0..SCAN_BATCH.min(self.tracks.len()) {
-            if self.notices.is_full() || self.reports_due.is_full() {
-                return;
-            }
-            self.scan_index = (self.scan_index + 1) % self.tracks.len();
-            if self.scan_index == 0 {
-                self.is_reporting = now_us >= self.next_reports_us;
-                if self.is_reporting {
-                    self.next_reports_us = now_us + REPORT_INTERVAL_US;
-                }
-            }
-            let (id, track) = (self.scan_index as u32, &mut self.tracks[self.scan_index]);
-            if track.state() == State::Vacant {
-                continue;
-            }
-            if let Some(offload) = &mut self.offload {
-                offload.pull(now_us, id, track);
-            }
-            if track.is_report_due(self.is_reporting) && !self.reports_due.contains(&id) {
-                self.reports_due.push(id);
-            }
-            let (due, may_lag) =
-                (track.due(now_us, id, shard), self.is_reporting && !track.phase.has_shortcut());
-            if let Some(notice) = due {
-                self.queue_notice(id, notice);
-            }
-            if may_lag && let Some(connection) = shard.forwarded(id) {
-                self.report_state(id, connection);
-            }
-        }
-    }
-
-    #[inline]
-    pub fn has_notices(&self) -> bool {
-        !self.notices.is_empty() || !self.inherited.is_empty()
-    }
-
-    pub(super) fn next_notice(&mut self) -> Option<(u32, Notice)> {
-        let is_unprobed = |id: &usize| {
-            let track = &self.tracks[*id];
-            track.quick_left == QUICK_PROBES
-                && !matches!(track.state(), State::Vacant | State::Closed)
-        };
-        self.notices
-            .pop()
-            .or_else(|| Some((self.inherited.find(is_unprobed)? as u32, Notice::QuickProbe)))
-    }
-
     /// Records that a connection is being probed, and returns the probe for each endpoint.
     pub(super) fn probe(
         &mut self,
@@ -315,49 +262,7 @@ impl Tracker {
         notice: Notice,
         connection: &ForwardedView<'_>,
     ) -> [Option<Probe>; 2] {
-        self.tracks[connection.id() as usize].probe(now_us, notice, connection)
-    }
-
-    /// Returns RST sequence numbers and a probe for each endpoint of a connection that is about to be removed. If no
-    /// number is exact, the endpoint replies to the probe, and the reply gets an exact RST like any unmatched segment.
-    pub(super) fn abort(
-        &self,
-        id: u32,
-        connection: &ForwardedView<'_>,
-    ) -> [([Option<SeqNumber>; 2], Option<Probe>); 2] {
-        let Some(track) =
-            self.tracks.get(id as usize).filter(|track| !track.state().awaits_backend())
-        else {
-            return [([None; 2], None); 2];
-        };
-        [CLIENT, BACKEND].map(|side| {
-            // A client that has not received the SYN-ACK retransmits its SYN and is assigned another backend.
-            let is_known = side == BACKEND || !track.state().is_handshake();
-            let replies_here = side == CLIENT || !connection.is_direct();
-            let probe = Probe { also_with_timestamps: false, ..track.probe_for(side, connection) };
-            let acked = track.expected_by(side, connection).filter(|_| is_known);
-            // An endpoint that is delaying its ACK accepts a RST only after the data (RFC 5961, section 3.2).
-            let sent = Some(track.endpoints[1 - side].sent).filter(|&sent| {
-                !connection.is_direct()
-                    && sent != UNKNOWN
-                    && acked.is_some_and(|acked| sent.gt(acked))
-            });
-            ([acked, sent], replies_here.then_some(probe))
-        })
-    }
-
-    /// Ends a connection that has timed out. Returns whether it still counted as open.
-    pub(super) fn time_out(
-        &mut self,
-        now_us: u64,
-        id: u32,
-        connection: &Forwarded,
-        shard: &Shard,
-    ) -> bool {
-        let is_open = !connection.is_closed();
-        if is_open {
-            self.tracks[id as usize].record_timeout_reason(now_us, shard.forwarded_patience(id).0);
-        }
-        self.queue_change(id, ForwardChange::Ended) && is_open
+        let allowed = self.may_probe(now_us, connection);
+        self.tracks[connection.id() as usize].probe(now_us, notice, allowed, connection)
     }
 }

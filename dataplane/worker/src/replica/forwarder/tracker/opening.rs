@@ -194,7 +194,7 @@ impl Tracker {
         }
     }
 
-    fn pause(&mut self, now_us: u64, connection: &ForwardedView<'_>, pause_us: u64) {
+    pub fn pause(&mut self, now_us: u64, connection: &ForwardedView<'_>, pause_us: u64) {
         self.tracks[connection.id() as usize].phase.enter(now_us, State::Refused);
         self.copies.schedule(connection, now_us + pause_us);
     }
@@ -264,6 +264,12 @@ impl Tracker {
     ) -> Option<SynPacket> {
         let due_us = self.opening(connection.id())?.next_due_us(now_us, connection);
         self.copies.schedule(connection, due_us).cloned()
+    }
+
+    /// Removes and returns the copy of the SYN of a connection that the shard has removed.
+    pub fn take_syn(&mut self, id: u32, first_byte: SeqNumber) -> Option<SynPacket> {
+        let at = self.copies.position(id, first_byte)?;
+        Some(self.copies.sent.remove(at)?.packet)
     }
 
     pub(super) fn poll_syn_copies(&mut self, now_us: u64, shard: &Shard) {

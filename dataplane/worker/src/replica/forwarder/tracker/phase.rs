@@ -9,6 +9,7 @@ pub(super) enum Phase {
     Vacant,
     Opening(Opening),
     Open(Open),
+    Aborted(Aborted),
     Closed {
         since: Tick,
     },
@@ -37,6 +38,14 @@ pub(super) struct Open {
     pub has_shortcut: bool,
 }
 
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Aborted {
+    /// How often the endpoints have been reset.
+    pub rounds: u8,
+    pub reset_at: Tick,
+    pub was_opening: bool,
+}
+
 impl Phase {
     #[inline(always)]
     pub fn state(&self) -> State {
@@ -45,6 +54,7 @@ impl Phase {
             Phase::Opening(opening) => opening.state,
             Phase::Open(open) if open.is_half_closed => State::HalfClosed,
             Phase::Open(_) => State::Established,
+            Phase::Aborted(_) => State::Aborted,
             Phase::Closed { .. } => State::Closed,
         }
     }
@@ -82,6 +92,9 @@ impl Phase {
                 is_half_closed: state == State::HalfClosed,
                 has_shortcut: false,
             }),
+            State::Aborted => {
+                Phase::Aborted(Aborted { rounds: 0, reset_at: now, was_opening: false })
+            }
             State::Closed => Phase::Closed { since: now },
         }
     }
@@ -105,9 +118,14 @@ impl Phase {
         }
     }
 
+    /// Returns true unless the client is known to have acknowledged the backend's SYN.
+    pub fn lacks_handshake(&self) -> bool {
+        matches!(self, Phase::Opening(_) | Phase::Aborted(Aborted { was_opening: true, .. }))
+    }
+
     pub fn idle_us(&self, now_us: u64) -> u64 {
         match self {
-            Phase::Vacant => 0,
+            Phase::Vacant | Phase::Aborted(_) => 0,
             Phase::Opening(opening) => opening.syn_at.age_us(now_us),
             Phase::Open(open) => open.active_at.age_us(now_us),
             Phase::Closed { since } => since.age_us(now_us),

@@ -21,6 +21,8 @@ const SUSPECT_US: u64 = 50_000;
 const LAST_PROBES: u8 = 2;
 /// The handshake timeout. It exceeds the 63 s for which Linux retransmits a SYN-ACK.
 const HANDSHAKE_US: u64 = 65_000_000;
+/// The time after which a handshake is verified if it occupies a scarce connection slot.
+const STALLED_US: u64 = 1_000_000;
 /// Handshake timeout for direct connections. By then, the backend has retransmitted its SYN-ACK three times.
 const DIRECT_HANDSHAKE_US: u64 = 10_000_000;
 /// Linux replies to probes for 60 s in TIME-WAIT, and each probe restarts that timer.
@@ -36,8 +38,10 @@ pub(super) const PLACEHOLDER: SeqNumber = SeqNumber(0x8000_5a5a);
 pub(in crate::replica::forwarder) enum Notice {
     QuickProbe,
     Keepalive,
-    /// Reset both endpoints and remove the connection.
+    /// End the connection, because it has timed out.
     Abort,
+    /// Reset the endpoints of an aborted connection.
+    Reset,
     /// Remove the connection without sending anything.
     Expire,
     /// Retransmit the client's SYN.
@@ -58,6 +62,7 @@ impl Track {
     pub fn due(&self, now_us: u64, id: u32, shard: &Shard) -> Option<Notice> {
         match &self.phase {
             Phase::Vacant | Phase::Closed { .. } => None,
+            Phase::Aborted(aborted) => self.due_while_aborted(now_us, aborted),
             Phase::Opening(opening) => {
                 self.due_while_opening(now_us, opening, &shard.forwarded_view(id)?)
             }
@@ -80,7 +85,7 @@ impl Track {
         if waited_us < QUICK_INTERVAL_US {
             return None;
         }
-        if self.quick_left > 0 {
+        if self.quick_left > 0 && !opening.state.awaits_backend() {
             return Some(Notice::QuickProbe);
         }
 
@@ -88,7 +93,19 @@ impl Track {
             let silent_us = waited_us.min(opening.syn_at.age_us(now_us));
             return (silent_us > DIRECT_HANDSHAKE_US).then_some(Notice::Expire);
         }
-        (waited_us > connection.connect_timeout_us() + HANDSHAKE_US).then_some(Notice::Abort)
+        if waited_us > connection.connect_timeout_us() + HANDSHAKE_US {
+            return Some(Notice::Abort);
+        }
+        if opening.state.awaits_backend() {
+            return None;
+        }
+
+        // A client that has ignored the SYN-ACK and all probes gives way to those that can connect.
+        if self.endpoints[CLIENT].unanswered {
+            return connection.is_at_a_limit().then_some(Notice::Abort);
+        }
+        let is_stalled = waited_us > STALLED_US && opening.syn_at.age_us(now_us) < HANDSHAKE_US;
+        (is_stalled && connection.is_near_a_limit()).then_some(Notice::QuickProbe)
     }
 
     fn due_while_silent(
@@ -146,7 +163,9 @@ impl Track {
             return (probed_us >= keepalive.interval_us).then_some(notice);
         }
 
-        let may_be_in_time_wait = self.inherited || open.is_half_closed;
+        // Probes would keep a closed connection alive if all replies came from TIME-WAIT. That takes
+        // a simultaneous close that was not logged, or a backend whose replies bypass this node.
+        let may_be_in_time_wait = self.inherited && (open.is_half_closed || !self.sees_backend());
         let min_us = if may_be_in_time_wait { TIME_WAIT_US } else { 0 };
         let quiet_us = probed_us.min(open.active_at.age_us(now_us));
         (quiet_us >= keepalive.idle_us.max(min_us)).then_some(Notice::Keepalive)
@@ -172,6 +191,14 @@ impl Track {
         self.quick_left == QUICK_PROBES && !was_just_probed
     }
 
+    /// Verifies the connection unless it ends within the interval between two quick probes.
+    pub fn verify_soon(&mut self, now_us: u64) {
+        if let Phase::Open(open) = &mut self.phase {
+            open.probed_at = Tick::at(now_us);
+            self.quick_left = QUICK_PROBES;
+        }
+    }
+
     /// Returns whether the client has failed to reply to a probe in time.
     pub fn client_ignores_probes(&self) -> bool {
         self.endpoints[CLIENT].unanswered && self.quick_left + 2 <= QUICK_PROBES
@@ -194,39 +221,42 @@ impl Track {
         }
     }
 
-    /// Records that the endpoints are being probed, and returns the probe for each.
+    /// Records that the endpoints are being probed as far as `allowed`, and returns their probes.
     pub fn probe(
         &mut self,
         now_us: u64,
         notice: Notice,
+        mut allowed: [bool; 2],
         connection: &ForwardedView<'_>,
     ) -> [Option<Probe>; 2] {
         match &mut self.phase {
             Phase::Opening(opening) if !opening.state.awaits_backend() => {
                 opening.waiting_since = Tick::at(now_us);
+                // A handshake can be aborted if its client is silent, so one probe is not enough.
+                self.start_quick_probes(now_us);
             }
             Phase::Open(open) => {
-                open.unanswered_keepalives += u8::from(notice == Notice::Keepalive);
+                open.unanswered_keepalives +=
+                    u8::from(notice == Notice::Keepalive && allowed[CLIENT]);
                 open.probed_at = Tick::at(now_us);
                 open.has_shortcut = false;
             }
             _ => return [None; 2],
         }
-        if notice == Notice::Keepalive {
-            self.inherited = false;
-        } else {
+        if notice != Notice::Keepalive {
             self.quick_left = self.quick_left.saturating_sub(1);
+        } else if !self.is_unverified() {
+            self.inherited = false;
         }
 
-        let mut probes = [CLIENT, BACKEND].map(|side| Some(self.probe_for(side, connection)));
-        // A direct backend that has closed would reply with a RST, which would end the client's TIME-WAIT.
-        if self.state() == State::SynReceived
-            || !self.sees_backend() && self.state() != State::Established
-        {
-            probes[BACKEND] = None;
-        }
-        self.endpoints[CLIENT].unanswered = true;
-        self.endpoints[BACKEND].unanswered = probes[BACKEND].is_some() && self.sees_backend();
+        // A direct backend that has closed would reply with a RST, which would end the client's
+        // TIME-WAIT.
+        allowed[BACKEND] &= self.state() != State::SynReceived
+            && (self.sees_backend() || self.state() == State::Established);
+        let probes =
+            [CLIENT, BACKEND].map(|side| allowed[side].then(|| self.probe_for(side, connection)));
+        self.endpoints[CLIENT].unanswered = allowed[CLIENT];
+        self.endpoints[BACKEND].unanswered = allowed[BACKEND] && self.sees_backend();
         probes
     }
 
@@ -249,13 +279,13 @@ impl Track {
         let acked = self.endpoints[1 - side].acked;
         // A backend that considers the handshake complete stops retransmitting its SYN-ACK.
         let may_lack_syn =
-            side == BACKEND && self.state().is_handshake() && !self.endpoints[CLIENT].seen;
+            side == BACKEND && self.phase.lacks_handshake() && !self.endpoints[CLIENT].seen;
         if acked == UNKNOWN || may_lack_syn {
             return PLACEHOLDER;
         }
         if self.sees_backend()
             || side == BACKEND
-            || self.state().is_handshake()
+            || self.phase.lacks_handshake()
             || self.is_last_probe(connection)
         {
             return acked;

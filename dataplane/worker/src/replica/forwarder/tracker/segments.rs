@@ -21,6 +21,10 @@ pub(in crate::replica::forwarder) enum Disposition {
     ForwardAfterHeader,
     /// Rewrite the ACK number, because it lies within the PROXY header, which is invisible to the client.
     ForwardWithFirstByteAcked,
+    /// Instead of this ACK, send one that directly follows the SYN and carries any PROXY header.
+    RepeatHandshake,
+    /// Send the PROXY header, and hold the segment until the backend has responded.
+    Hold,
     Drop,
     /// Queue the SYN for the shard's next step.
     Step,
@@ -29,13 +33,13 @@ pub(in crate::replica::forwarder) enum Disposition {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::replica::forwarder) struct Verdict {
     pub disposition: Disposition,
-    /// If set, the node also sends the backend a RST with this sequence number.
-    pub reset_backend: Option<SeqNumber>,
+    /// The sequence numbers of the RSTs that the node also sends to the client and the backend.
+    pub resets: [Option<SeqNumber>; 2],
 }
 
 impl From<Disposition> for Verdict {
     fn from(disposition: Disposition) -> Verdict {
-        Verdict { disposition, reset_backend: None }
+        Verdict { disposition, resets: [None; 2] }
     }
 }
 
@@ -60,16 +64,22 @@ impl Tracker {
         }
 
         // The client of a half-open connection that is being removed will receive a RST, or open a
-        // new connection.
+        // new connection. A paused one has no backend.
         let is_client_syn = !origin.from_server && segment.flags.syn();
-        let is_removed = track.state() == State::Vacant && connection.is_half_open();
+        let is_removed = track.state() == State::Vacant
+            && (connection.is_half_open() || connection.is_aborted());
+        let is_late_reply = origin.from_server && connection.pause_us().is_some();
         let is_late_write = !origin.from_server
             && !segment.payload.is_empty()
             && shard.outlasts_its_writer(&connection);
-        let verdict = if (is_removed || is_late_write) && !is_client_syn {
+
+        let observed = Observed::of(origin.from_server, segment);
+        let verdict = if track.state() == State::Aborted {
+            self.reject(&observed, &connection)
+        } else if (is_removed || is_late_reply || is_late_write) && !is_client_syn {
             Disposition::Drop.into()
         } else {
-            self.decide(now_us, Observed::of(origin.from_server, segment), segment, &connection)
+            self.decide(now_us, observed, segment, &connection)
         };
 
         if let Some(offload) = &mut self.offload {
@@ -103,6 +113,9 @@ impl Tracker {
         let has_replied = was_probed && !track.endpoints[observed.from].unanswered;
         let has_taken_header =
             header == Header::Acknowledged && track.endpoints[BACKEND].acked == observed.ack;
+
+        let disposition =
+            self.spare_cookie(&observed, was_probed, connection).unwrap_or(disposition);
         let verdict =
             self.reset_verdict(&observed, event, connection).unwrap_or(disposition.into());
 
@@ -150,7 +163,10 @@ impl Tracker {
             Action::ClearPort => {
                 self.on_port_in_use(id);
                 let reset_backend = Some(segment.ack);
-                return Some(Verdict { disposition: Disposition::Drop, reset_backend });
+                return Some(Verdict {
+                    disposition: Disposition::Drop,
+                    resets: [None, reset_backend],
+                });
             }
         };
         Some(disposition.into())
@@ -198,16 +214,16 @@ impl Tracker {
 
         Some(if track.sees_backend() {
             // The backend may not have received the PROXY header.
-            Verdict { disposition: Disposition::Forward, reset_backend: expected }
+            Verdict { disposition: Disposition::Forward, resets: [None, expected] }
         } else {
             // The RST is a reply to a probe. The backend needs none if the client has closed.
             let reset_backend = expected.filter(|_| track.state() != State::HalfClosed);
-            Verdict { disposition: Disposition::Drop, reset_backend }
+            Verdict { disposition: Disposition::Drop, resets: [None, reset_backend] }
         })
     }
 
     /// Removes a connection ahead of the step that processes a new SYN from the same port.
-    fn replace(&mut self, id: u32) -> Disposition {
+    pub(super) fn replace(&mut self, id: u32) -> Disposition {
         self.take_held_syn(id);
         self.queue_change(id, ForwardChange::Ended);
         Disposition::Step

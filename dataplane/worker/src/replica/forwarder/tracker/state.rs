@@ -12,6 +12,7 @@
 //! | `Established` | ESTABLISHED, and TRANS while it is probed | `idle_timeout_s`, or unanswered keepalive probes |
 //! | `HalfClosed` | C FIN RCV, S FIN RCV | same as `Established` |
 //! | `Closed` | C FIN + S FIN RCV | one second |
+//! | `Aborted` | none | up to three rounds of [resets](super::resets) |
 //!
 //! RFC 5382 REQ-5 allows a NAT to drop an idle connection after two hours if it cannot determine whether the endpoints
 //! are alive. The probes determine that, so there is no such timeout.
@@ -34,6 +35,8 @@ pub(super) enum State {
     HalfClosed,
     /// The connection has ended, but late packets are still forwarded.
     Closed,
+    /// This node has ended the connection, and is resetting its endpoints.
+    Aborted,
 }
 
 /// The meaning of a segment for the state machine.
@@ -88,6 +91,8 @@ impl State {
         match (self, event) {
             (Vacant, Syn | NewSyn) => (self, Action::Step),
             (Vacant, _) => (self, Action::Forward),
+
+            (Aborted, _) => (self, Action::Drop),
 
             (Closed, Syn | NewSyn) => (self, Action::Replace),
             (Closed, _) => (self, Action::Forward),

@@ -18,6 +18,8 @@ pub(in crate::replica::forwarder) const BACKEND: usize = 1;
 pub(super) const MAX_WINDOW: u32 = 1 << 30;
 /// Maximum jump in both the sequence and ACK numbers of a direct connection, to allow for packets lost upstream.
 const DIRECT_GAP: u32 = 1 << 24;
+/// How much an inherited idle time may fall short, given the reports' interval and the failover.
+const UNLOGGED_US: u64 = 3_000_000;
 pub(super) const UNKNOWN: SeqNumber = SeqNumber(0);
 
 /// The fields of a segment that the tracker needs.
@@ -146,6 +148,7 @@ impl Track {
         let state = match closer {
             Some(CLIENT) if sight == Sight::ClientOnly => State::HalfClosed,
             _ if connection.is_closed() => State::Closed,
+            _ if connection.pause_us().is_some() => State::Refused,
             _ if connection.is_half_open() => State::Uncertain,
             Some(_) => State::HalfClosed,
             None => State::Established,
@@ -169,18 +172,30 @@ impl Track {
         let mut phase = Phase::new(now_us, state);
         if let Phase::Open(open) = &mut phase {
             open.active_at = Tick::ago(now_us, idle_us);
-            open.probed_at = Tick::at(now_us);
+            // The previous primary has probed a silent connection once per keepalive period.
+            let in_period_us = idle_us % connection.keepalive().idle_us.max(1);
+            open.probed_at = Tick::ago(now_us, in_period_us + UNLOGGED_US);
         }
 
-        Track {
+        let mut track = Track {
             endpoints,
             phase,
             sight,
             confidence: Confidence::Learning,
             inherited: true,
-            quick_left: QUICK_PROBES,
+            // Without a probe, a silent client whose handshake was not logged would time out.
+            quick_left: if state == State::Uncertain { QUICK_PROBES } else { 0 },
             ..Track::default()
+        };
+        if connection.is_aborted() {
+            track.abort(now_us);
         }
+        track
+    }
+
+    /// Returns whether this is an inherited connection on which an endpoint has sent nothing yet.
+    pub fn is_unverified(&self) -> bool {
+        self.inherited && self.state().is_open() && self.endpoints.iter().any(|end| !end.seen)
     }
 
     #[inline(always)]

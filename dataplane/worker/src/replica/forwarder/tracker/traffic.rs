@@ -91,7 +91,7 @@ impl Tracker {
             State::SynReceived | State::Uncertain => tcp::State::SynReceived,
             State::Established => tcp::State::Established,
             State::HalfClosed => tcp::State::Closing,
-            State::Closed => tcp::State::TimeWait,
+            State::Closed | State::Aborted => tcp::State::TimeWait,
         };
         Some(TrackStatus { state, idle_us: track.phase.idle_us(now_us), bytes: track.unreported() })
     }
