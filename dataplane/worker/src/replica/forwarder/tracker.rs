@@ -160,6 +160,8 @@ impl Tracker {
     /// Moves a connection to `state`, and queues the changes that the shard has not recorded yet.
     fn set_state(&mut self, now_us: u64, state: State, connection: &ForwardedView<'_>) {
         let id = connection.id();
+        let guards_cookie =
+            self.tracks[id as usize].phase.expects_reply(now_us) && self.may_be_cookie(connection);
         let track = &mut self.tracks[id as usize];
         let before = track.state();
         track.phase.enter(now_us, state);
@@ -168,7 +170,7 @@ impl Tracker {
         }
 
         let is_logged = !connection.is_half_open() && connection.introduced_at().is_none();
-        track.phase.set_shortcut(is_logged && track.is_steady());
+        track.phase.set_shortcut(is_logged && !guards_cookie && track.is_steady());
 
         // The previous primary may have seen the other FIN.
         if track.inherited && track.sees_backend() && state == State::HalfClosed && before != state

@@ -53,6 +53,7 @@ impl Tracker {
     #[inline]
     pub(super) fn spare_cookie(
         &self,
+        now_us: u64,
         segment: &Observed,
         was_probed: bool,
         connection: &ForwardedView<'_>,
@@ -68,8 +69,9 @@ impl Tracker {
         }
 
         // The previous primary may have sent a probe too.
+        let track = &self.tracks[connection.id() as usize];
         let may_be_reply =
-            is_empty && (was_probed || self.tracks[connection.id() as usize].inherited);
+            is_empty && (was_probed || track.inherited || track.phase.expects_reply(now_us));
         let is_unsafe =
             may_be_reply && seq.gt(connection.first_byte()) && self.may_be_cookie(connection);
         is_unsafe.then_some(Disposition::RepeatHandshake)

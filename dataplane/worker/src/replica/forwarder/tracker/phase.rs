@@ -1,7 +1,9 @@
 //! A connection's [`State`], together with the timers and counts that exist only in that state.
 
-use super::probes::QUICK_INTERVAL_US;
 use super::state::State;
+
+/// The time within which the reply to a probe arrives, if it does at all.
+const REPLY_US: u64 = 5_000_000;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) enum Phase {
@@ -86,8 +88,8 @@ impl Phase {
             }
             State::Established | State::HalfClosed => Phase::Open(Open {
                 active_at: now,
-                // This lets the first verification start immediately.
-                probed_at: Tick::ago(now_us, 2 * QUICK_INTERVAL_US),
+                // No probe has been sent yet.
+                probed_at: Tick::ago(now_us, 2 * REPLY_US),
                 unanswered_keepalives: 0,
                 is_half_closed: state == State::HalfClosed,
                 has_shortcut: false,
@@ -116,6 +118,12 @@ impl Phase {
         if let Phase::Open(open) = self {
             open.active_at = Tick::at(now_us);
         }
+    }
+
+    /// Returns whether the reply to a probe may be in flight. Any other segment can overtake it.
+    #[inline]
+    pub fn expects_reply(&self, now_us: u64) -> bool {
+        matches!(self, Phase::Open(open) if open.probed_at.age_us(now_us) < REPLY_US)
     }
 
     /// Returns true unless the client is known to have acknowledged the backend's SYN.

@@ -115,7 +115,7 @@ impl Tracker {
             header == Header::Acknowledged && track.endpoints[BACKEND].acked == observed.ack;
 
         let disposition =
-            self.spare_cookie(&observed, was_probed, connection).unwrap_or(disposition);
+            self.spare_cookie(now_us, &observed, was_probed, connection).unwrap_or(disposition);
         let verdict =
             self.reset_verdict(&observed, event, connection).unwrap_or(disposition.into());
 
