@@ -224,6 +224,7 @@ impl NodeConfig {
             acceptor: Arc::default(),
             flow_cache: None,
             transfer_bytes_per_second: self.handover_bytes_per_second(),
+            queue_frames: worker::WorkerConfig::DEFAULT_QUEUE_FRAMES,
             gate_frames: match self.node.host {
                 Some(_) => super::Host::GATE_FRAMES as usize,
                 None => worker::WorkerConfig::DEFAULT_GATE_FRAMES,

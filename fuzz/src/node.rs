@@ -174,6 +174,7 @@ impl World {
             acceptor: Arc::default(),
             flow_cache: None,
             transfer_bytes_per_second: 1 << 20,
+            queue_frames: WorkerConfig::DEFAULT_QUEUE_FRAMES,
             gate_frames: 64,
             vmac: VMAC,
             split: worker::Split::Hash,

@@ -269,6 +269,7 @@ fn node_config(index: u8, size: Size, protection: Protection) -> WorkerConfig {
         acceptor: Arc::default(),
         flow_cache: None,
         transfer_bytes_per_second: WorkerConfig::DEFAULT_TRANSFER_BYTES_PER_SECOND,
+        queue_frames: WorkerConfig::DEFAULT_QUEUE_FRAMES,
         gate_frames: WorkerConfig::DEFAULT_GATE_FRAMES,
         vmac: VMAC,
         split: worker::Split::Hash,

@@ -37,9 +37,6 @@ use crate::replica::handshakes::Handshakes;
 use crate::replica::{HeldSegments, Replica};
 use crate::worker::{FRAMES_PER_RECEIVE, Worker};
 
-/// Transmit queue capacity in frames, on top of the frames that the gate may release at once.
-const QUEUE_FRAMES: usize = 1024;
-
 const LINK_NAMES: [&str; MAX_LINKS] = ["link", "second link"];
 
 /// One worker's share of each port.
@@ -141,7 +138,7 @@ pub fn build_on<N: Nic, S: ControlPlane>(
     let node = Arc::new(node);
     let (event_sender, events) = events::channel();
     let (end_sender, ends) = events::end_record_channel(&first.shard);
-    let lan_capacity = configs.len() * first.gate_packets(&node) + QUEUE_FRAMES;
+    let lan_capacity = configs.len() * first.gate_packets(&node) + node.queue_frames;
     let port_builder = PortBuilder { node: &node, layout, vips, queues, lan_capacity };
 
     let mut parts = Vec::with_capacity(shares.len());
@@ -241,7 +238,14 @@ impl PortBuilder<'_> {
         let links = Link::ALL.into_iter().zip(share.links).map(|(link, nic)| {
             let net = &node.links[link.index()];
             let queues = self.queues.links[link.index()];
-            port(Path::Link(link), nic, net, ArrayVec::new(), queues, QUEUE_FRAMES)
+            port(
+                Path::Link(link),
+                nic,
+                net,
+                ArrayVec::new(),
+                queues,
+                WorkerConfig::DEFAULT_QUEUE_FRAMES,
+            )
         });
         Ports { lan, links: links.collect(), links_idle: true, lan_idle: true }
     }

@@ -122,6 +122,8 @@ pub struct WorkerConfig {
     /// Capacity of each worker's gate in frames, raised if necessary to what a step requires. The frames come from the
     /// LAN port's pool.
     pub gate_frames: usize,
+    /// Capacity of the LAN's transmit queue, on top of the frames that the gate may release at once.
+    pub queue_frames: usize,
     /// The initial configuration of each group.
     pub groups: Vec<GroupConfig>,
     /// How connections are assigned to groups.
@@ -202,6 +204,8 @@ impl WorkerConfig {
     pub const DEFAULT_TRANSFER_BYTES_PER_SECOND: u64 = 100 << 20;
     /// Default gate capacity, equivalent to a few milliseconds of traffic at 10 Gbit/s.
     pub const DEFAULT_GATE_FRAMES: usize = 4096;
+    /// The default for [`queue_frames`](Self::queue_frames), and the capacity of a link's queue.
+    pub const DEFAULT_QUEUE_FRAMES: usize = 1024;
 }
 
 impl GroupConfig {

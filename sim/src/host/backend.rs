@@ -8,6 +8,7 @@ use smoltcp::socket::tcp::{Socket, State};
 
 use super::corrections::{Corrections, is_duplicate_syn};
 use super::exchange::{BACKEND_PORT, Exchange, HEADER_LEN};
+use super::listen_queue::ListenQueue;
 use super::loopback::Loopback;
 use super::preamble::HANDSHAKE;
 use super::session::{Request, RequestKind, Store};
@@ -31,6 +32,7 @@ pub struct Backend {
     settings: Settings,
     device: Queues,
     corrections: Corrections,
+    listen_queue: ListenQueue,
     loopback: Option<Loopback>,
     interface: Interface,
     sockets: SocketSet<'static>,
@@ -104,6 +106,7 @@ impl Backend {
             settings,
             device,
             corrections: Corrections::default(),
+            listen_queue: ListenQueue::default(),
             loopback: plan.direct.then(Loopback::default),
             interface,
             sockets: SocketSet::new(Vec::new()),
@@ -197,6 +200,7 @@ impl Backend {
     /// Sets whether the application is stalled.
     pub fn stall(&mut self, stalls: bool) {
         self.stalls = stalls;
+        self.listen_queue.is_full = stalls && self.plan.has_full_queue_in_stall;
     }
 
     /// Processes an optional received frame and the timers, and returns the frames to send.
@@ -208,6 +212,7 @@ impl Backend {
         if let (Some(loopback), Some(frame)) = (&mut self.loopback, &mut frame) {
             loopback.receive(frame, self.settings.address.ip);
         }
+        let frame = frame.filter(|frame| self.listen_queue.admits(frame));
         if let Some(mut frame) = frame.filter(|frame| !is_duplicate_syn(frame, &self.sockets)) {
             self.corrections.receive(&mut frame);
             self.device.received.push_back(frame);
@@ -246,6 +251,8 @@ impl Backend {
             self.crash_at_ns.get_or_insert(now_ns + crash.delay_ns);
         }
         let mut sent = std::mem::take(&mut self.device.sent);
+        sent.retain(|frame| self.listen_queue.emits(frame));
+        sent.append(&mut self.listen_queue.replies);
         for frame in &mut sent {
             self.corrections.send(frame);
             self.loopback.iter().for_each(|loopback| loopback.send(frame));
@@ -300,6 +307,12 @@ impl Backend {
         let open = self.served.iter().filter(|(_, handle)| handle.is_some());
         let reads = open.map(|(served, _)| served.read_at_ns).filter(|at_ns| *at_ns > now_ns);
         stack.into_iter().chain(reads).chain(self.crash_at_ns).min()
+    }
+
+    /// Returns the number of accepted connections that still have a socket.
+    #[must_use]
+    pub fn open_connections(&self) -> usize {
+        self.served.iter().filter(|(_, handle)| handle.is_some()).count()
     }
 
     /// Returns all connections accepted so far.

@@ -20,6 +20,7 @@ use super::neighbor::{self, NeighborEvent};
 use super::work::{Job, Phase, Pipe};
 use super::{Address, Settings};
 use crate::node::leftover;
+use crate::plan::HostPlan;
 use crate::time::{MS, US};
 
 /// The initial shard time. It must be later than the time that the engine treats as the distant past.
@@ -49,13 +50,13 @@ struct EngineJob {
 impl EngineHost {
     /// Creates a host on the service LAN, with receive buffers of up to `buffer` bytes.
     #[must_use]
-    pub fn new(settings: Settings, buffer: u32, msl_us: Option<u64>) -> EngineHost {
+    pub fn new(settings: Settings, buffer: u32, plan: &HostPlan) -> EngineHost {
         let mut service = ServiceSettings::new("client", 1, ServiceKind::External);
         service.recv_buffer_bytes = buffer;
         let isn_key = std::array::from_fn(|i| (settings.seed >> (i % 8 * 8)) as u8);
         let mut config = SettingsBuilder::default().with(|it| {
             it.vips = vec![Addr::from(settings.address.ip)];
-            it.max_connections = 16;
+            it.max_connections = 16.max(plan.jobs.len() as u32);
             it.pool_blocks = 4096;
             it.tx_segments = 4096;
             it.mtu = settings.mtu;
@@ -64,7 +65,7 @@ impl EngineHost {
         });
         // A half-closed client must outlast black hole detection.
         config.tcp.fin_wait_2_us = 700_000_000;
-        config.tcp.msl_us = msl_us.map_or(config.tcp.msl_us, |us| us as _);
+        config.tcp.msl_us = plan.msl_us.map_or(config.tcp.msl_us, |us| us as _);
         if settings.ecn {
             config.tcp.ecn = Ecn::Ask;
         }

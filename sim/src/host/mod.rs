@@ -5,6 +5,7 @@ mod corrections;
 mod ecn;
 mod engine_client;
 pub mod exchange;
+mod listen_queue;
 mod loopback;
 mod neighbor;
 pub mod preamble;
@@ -110,7 +111,7 @@ impl Host {
         match plan.stack {
             Stack::Smoltcp(options) => Host::Smoltcp(Box::new(SmoltcpHost::new(settings, options))),
             Stack::Engine { buffer } => {
-                Host::Engine(Box::new(EngineHost::new(settings, buffer, plan.msl_us)))
+                Host::Engine(Box::new(EngineHost::new(settings, buffer, plan)))
             }
         }
     }

@@ -104,6 +104,7 @@ pub(super) fn config(
         pending_log_bytes: machine.pending_log_bytes,
         transfer_bytes_per_second: WorkerConfig::DEFAULT_TRANSFER_BYTES_PER_SECOND,
         gate_frames: machine.gate_frames,
+        queue_frames: machine.queue_frames,
         vmac: crate::plan::VMAC,
         split: machine.split,
         acceptor: Arc::clone(acceptor),

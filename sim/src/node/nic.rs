@@ -160,6 +160,9 @@ impl SimNic {
     #[must_use]
     pub fn on_lan(self, machine: &crate::plan::Machine) -> SimNic {
         self.handle.state.borrow_mut().tap = Tap::new(machine.tap_faults);
+        if let Some(receive_ring) = machine.receive_ring {
+            self.handle.set_limits(Limits { receive_ring, ..Limits::NORMAL });
+        }
         SimNic { gathers: machine.has_sockets, ..self.with_offloads(machine.offloads) }
     }
 

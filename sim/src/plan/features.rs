@@ -42,6 +42,10 @@ pub const FEATURES: &[Feature] = &[
     ("the kernel's fast path", |plan| plan.machines.iter().any(|it| it.offloaded_per_shard > 0)),
     ("routed mode", |plan| plan.routed.is_some()),
     ("Raft learners", |plan| plan.routed.is_some_and(|routed| routed.has_learners)),
+    ("small queues", |plan| plan.crowd.is_some()),
+    ("backends with SYN cookies", |plan| {
+        plan.backends.iter().any(|backend| backend.has_full_queue_in_stall)
+    }),
     ("direct forwarding", Plan::is_direct),
     ("replay", |plan| plan.replay_pool().is_some()),
     ("a standby", |plan| plan.machines[0].standby().is_some()),

@@ -3,6 +3,7 @@
 mod access;
 mod affinity;
 mod commands;
+mod crowd;
 mod limits;
 mod replay;
 mod standby;

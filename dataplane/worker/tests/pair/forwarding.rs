@@ -72,13 +72,13 @@ pub fn usage(world: &mut World, node: usize) -> (u32, u32) {
     (services().map(|it| it.connections).sum(), services().map(|it| it.half_open).sum())
 }
 
-/// Kills the primary, and returns the frames that its successor sends to the test host.
+/// Kills the primary, and returns the frames that its successor sends to an idle test host.
 fn frames_after_takeover(world: &mut World) -> Vec<Vec<u8>> {
     world.network.watch(&TEST_HOST_MAC.0);
     world.fail_over();
     // The new primary needs to resolve the test host's MAC address.
     world.inject(Location::Lan(1), arp_request(VIP));
-    world.run_for(5_000);
+    world.run_for(1_200_000);
     world.network.watched()
 }
 

@@ -12,7 +12,7 @@ use crate::client::Workload;
 use crate::start_all;
 use crate::world::{World, offer, shard_config};
 
-const NEW: &str = "new configuration";
+pub const NEW: &str = "new configuration";
 
 /// Returns a configuration without the discard service, and with a modified echo service that follows a new service.
 fn changed() -> SettingsBuilder {
@@ -24,7 +24,7 @@ fn changed() -> SettingsBuilder {
     config
 }
 
-fn register_settings(world: &mut World, node: usize, config: SettingsBuilder) {
+pub fn register_settings(world: &mut World, node: usize, config: SettingsBuilder) {
     let content = Arc::new(Content::new([]).unwrap());
     let checks = Arc::default();
     let settings =

@@ -176,6 +176,7 @@ fn cluster_config(
         acceptor: Arc::default(),
         flow_cache: None,
         transfer_bytes_per_second: 20 << 20,
+        queue_frames: WorkerConfig::DEFAULT_QUEUE_FRAMES,
         gate_frames: 1024,
         vmac: VMAC,
         split: worker::Split::Hash,

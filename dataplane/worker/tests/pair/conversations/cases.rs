@@ -6,10 +6,10 @@ use std::rc::Rc;
 use engine::addr::Addr;
 use engine::seq::SeqNumber;
 use engine::settings::{Keepalive, PoolMode, SettingsBuilder};
-use engine::shard::{End, ServerChange, ServerOrder};
+use engine::shard::{End, ServerChange};
 use engine::wire::segment::Segment;
 use engine::wire::tcp::Flags;
-use worker::{Event, Query};
+use worker::Event;
 
 use super::rig::{BACKEND, FAULTY, HEADER, Rig, config};
 use crate::forwarding::usage;
@@ -24,7 +24,7 @@ fn connected(config: &SettingsBuilder) -> Rig {
     rig
 }
 
-fn ping_pong(rig: &mut Rig, limit_ms: u64) -> bool {
+pub fn ping_pong(rig: &mut Rig, limit_ms: u64) -> bool {
     rig.client.received.clear();
     rig.client.unsent = b"ping".to_vec();
     let arrived = rig.run_until(limit_ms, |rig| rig.backend.received.ends_with(b"ping"));
@@ -33,7 +33,7 @@ fn ping_pong(rig: &mut Rig, limit_ms: u64) -> bool {
     arrived && rig.run_until(limit_ms, |rig| rig.client.received == b"pong")
 }
 
-fn fail_over(rig: &mut Rig, is_planned: bool) {
+pub fn fail_over(rig: &mut Rig, is_planned: bool) {
     rig.failover = Some((0, is_planned));
     assert!(rig.run_until(1_000, |rig| rig.primary() == 1));
 }
@@ -108,7 +108,7 @@ fn prohibited(segment: &Segment<'_>) -> Vec<u8> {
     icmp_packet(FAULTY, VIP, [&[3, 13, 0, 0, 0, 0, 0, 0], &segment.packet[..28]].concat())
 }
 
-fn refused(syn: &Segment<'_>) -> Vec<u8> {
+pub fn refused(syn: &Segment<'_>) -> Vec<u8> {
     packet(syn.flow, Flags::RST | Flags::ACK, (SeqNumber(0), syn.seq + 1), &[])
 }
 
@@ -200,9 +200,7 @@ fn backend_port_in_time_wait_does_not_delay_connect() {
 }
 
 fn disable_backend(rig: &mut Rig) {
-    let command = ServerOrder { pool: 0, server: 0, change: ServerChange::Weight(0), ends: true };
-    let (sender, _receiver) = crossbeam::channel::bounded(1);
-    rig.world.nodes[rig.primary()].queries[0].try_send(Query::Backend(command, sender)).unwrap();
+    rig.command(0, ServerChange::Weight(0), true);
     rig.run_ms(500);
 }
 

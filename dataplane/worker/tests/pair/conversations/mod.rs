@@ -1,7 +1,10 @@
 //! Randomized conversations with loss, reordering, forged segments, port reuse and failovers. Forwarding must have the
 //! same outcome as relaying.
 
+mod attempts;
 mod cases;
+mod cookies;
+mod crowd;
 mod rig;
 
 use engine::seq::SeqNumber;
@@ -122,6 +125,7 @@ impl Session {
         // Let the last acknowledgments through, so that the byte counts are complete.
         let fault_rate = std::mem::take(&mut rig.fault_rate);
         rig.run_ms(self.pause_ms.max(1_500));
+        rig.run_until(TIMEOUT_MS, |rig| !rig.backend.has_unacknowledged());
         let end = self.end(rig, fault_rate);
         rig.fault_rate = fault_rate;
         Outcome { has_request, has_response, end }

@@ -10,12 +10,13 @@ use engine::service::ByteStream;
 use engine::settings::{
     PoolMode, PoolSettings, ProxyHeader, ServiceKind, ServiceSettings, SettingsBuilder,
 };
-use engine::shard::{ConnectionEnd, ConnectionId, End, Shard};
+use engine::shard::{ConnectionEnd, ConnectionId, End, ServerChange, ServerOrder, Shard};
 use engine::time::Instant;
 use engine::wire::ethernet::{ETHERTYPE_IPV4, Header};
 use engine::wire::segment::Segment;
 use engine::wire::tcp::Flags;
 use engine::wire::{Checksums, checksum, ipv4};
+use worker::Query;
 
 use crate::network::{Location, Random};
 use crate::packets::{TEST_HOST, TEST_HOST_MAC, arp_request_from, client_flow, packet};
@@ -114,6 +115,11 @@ impl Host {
         (state.snd_nxt, state.rcv_nxt)
     }
 
+    pub fn has_unacknowledged(&self) -> bool {
+        let info = self.id.and_then(|id| self.shard.connection_info(id));
+        info.is_some_and(|info| info.send_queue > 0)
+    }
+
     fn run(&mut self, now: Instant, segments: &[Segment<'_>]) -> Vec<Vec<u8>> {
         let mut out = Packets::default();
         self.shard.take_in(now, segments, &mut out);
@@ -149,6 +155,8 @@ pub struct Rig {
     pub client: Host,
     pub backend: Host,
     pub filter: Filter,
+    /// Whether the backend's TCP stack is stopped.
+    pub is_backend_frozen: bool,
     /// The probability of each of packet loss, delay and duplication, in permille.
     pub fault_rate: u64,
     /// The time of a pending failover, and whether it is a switchover rather than a crash of the primary.
@@ -165,6 +173,7 @@ impl Rig {
             client: Host::boot(&[TEST_HOST], 0),
             backend: Host::boot(&[BACKEND, VIP], 0),
             filter: Box::new(|_| None),
+            is_backend_frozen: false,
             fault_rate: 0,
             failover: None,
             random: Random(seed),
@@ -184,11 +193,23 @@ impl Rig {
 
     /// Reboots the client and connects from the same port as before.
     pub fn connect(&mut self) {
+        self.connect_from(4000);
+    }
+
+    pub fn connect_from(&mut self, port: u16) {
         self.client = Host::boot(&[TEST_HOST], self.random.bits());
         let now = Instant::from_micros(self.world.now_us);
-        let Flow { local, remote } = client_flow(4000, 7);
+        let Flow { local, remote } = client_flow(port, 7);
         self.client.id = self.client.shard.open(now, local, remote, 0).ok();
         self.backend.listen();
+    }
+
+    /// Sends the primary a command for a backend. With `ends`, its connections are reset.
+    pub fn command(&mut self, backend: u16, change: ServerChange, ends: bool) {
+        let command = ServerOrder { pool: 0, server: backend, change, ends };
+        let (sender, _receiver) = crossbeam::channel::bounded(1);
+        let queries = &self.world.nodes[self.primary()].queries[0];
+        queries.try_send(Query::Backend(command, sender)).unwrap();
     }
 
     pub fn reboot_backend(&mut self) {
@@ -222,7 +243,7 @@ impl Rig {
         })
     }
 
-    fn send(&mut self, to_pair: bool, packet: Vec<u8>) {
+    pub fn send(&mut self, to_pair: bool, packet: Vec<u8>) {
         let copies = 1 + u64::from(self.random.chance(self.fault_rate, 1000));
         for _ in 0..copies {
             let delay_us = if self.random.chance(self.fault_rate, 1000) {
@@ -277,9 +298,11 @@ impl Rig {
             }
         }
         let now = Instant::from_micros(self.world.now_us);
-        for packet in
-            [self.client.run(now, &to_client), self.backend.run(now, &to_backend)].concat()
-        {
+        let mut sent = self.client.run(now, &to_client);
+        if !self.is_backend_frozen {
+            sent.extend(self.backend.run(now, &to_backend));
+        }
+        for packet in sent {
             // A direct backend's packets bypass the pair.
             self.send(packet[16..20] == VIP.octets(), packet);
         }

@@ -1,0 +1,123 @@
+//! Relayed and forwarded clients get the same result when something changes between two attempts.
+
+use engine::settings::{PoolMode, SettingsBuilder};
+use engine::shard::ServerChange;
+use engine::wire::tcp::Flags;
+
+use super::cases::{ping_pong, refused};
+use super::rig::{BACKEND, FAULTY, Rig, config};
+use crate::forwarding::usage;
+use crate::packets::{TEST_HOST, syn_from};
+use crate::reload::{NEW, register_settings};
+use crate::world::offer;
+
+const MODES: [PoolMode; 2] = [PoolMode::Relay, PoolMode::Forward];
+
+/// Returns a rig whose client has been refused once, and is waiting for its next round.
+fn refused_once(config: &SettingsBuilder) -> Rig {
+    let mut rig = Rig::new(1, config);
+    rig.filter = Box::new(|segment| (segment.flags == Flags::SYN).then(|| vec![refused(segment)]));
+    rig.connect();
+    rig.run_ms(100);
+    assert_eq!(attempts(&mut rig, 0), 1);
+    rig
+}
+
+fn attempts(rig: &mut Rig, backend: usize) -> u64 {
+    rig.world.shards(0).iter().map(|shard| shard.pools[0].1[backend].opened).sum()
+}
+
+#[test]
+fn client_waits_while_no_backend_is_available() {
+    for mode in MODES {
+        for (retries, resets) in [(None, false), (Some(3), false), (Some(3), true)] {
+            let mut config = config(mode, &[BACKEND]);
+            config.pools[0].retries = retries;
+            let mut rig = refused_once(&config);
+
+            rig.command(0, ServerChange::Weight(0), resets);
+            rig.filter = Box::new(|_| None);
+            rig.run_ms(2_400);
+            assert_eq!((rig.client.end, rig.backend.received.len()), (None, 0), "{mode:?}");
+
+            rig.command(0, ServerChange::Weight(1), false);
+            assert!(ping_pong(&mut rig, 1_000), "{mode:?} with {retries:?} retries");
+            assert_eq!(attempts(&mut rig, 0), 2, "{mode:?}");
+        }
+    }
+}
+
+#[test]
+fn rounds_without_a_backend_use_up_the_retries() {
+    for mode in MODES {
+        let mut config = config(mode, &[BACKEND]);
+        config.pools[0].retries = Some(2);
+        let mut rig = refused_once(&config);
+
+        rig.command(0, ServerChange::Weight(0), false);
+        assert!(!rig.run_until(1_700, |rig| rig.client.end.is_some()), "{mode:?}");
+        assert!(rig.run_until(400, |rig| rig.client.end.is_some()), "{mode:?}");
+    }
+}
+
+#[test]
+fn client_keeps_its_retries_through_a_reload() {
+    for mode in MODES {
+        let mut config = config(mode, &[BACKEND]);
+        config.pools[0].retries = Some(3);
+        let mut rig = refused_once(&config);
+
+        config.pools[0].retries = Some(0);
+        for node in 0..2 {
+            register_settings(&mut rig.world, node, config.clone());
+        }
+        rig.world.reload(&offer(NEW));
+
+        assert!(rig.run_until(4_000, |rig| rig.client.end.is_some()), "{mode:?}");
+        assert_eq!(attempts(&mut rig, 0), 4, "{mode:?}");
+    }
+}
+
+#[test]
+fn retry_joins_the_queue_if_the_next_backend_is_full() {
+    for mode in MODES {
+        let mut config = config(mode, &[FAULTY, BACKEND]);
+        config.pools[0].backends[1].backup = true;
+        config.pools[0].backends[1].max_connections = Some(1);
+        let mut rig = Rig::new(1, &config);
+        rig.filter = Box::new(|segment| {
+            (segment.flow.local.addr == FAULTY.into()).then(|| vec![refused(segment)])
+        });
+        rig.connect_from(4001);
+        assert!(ping_pong(&mut rig, 100));
+
+        rig.connect();
+        rig.run_ms(500);
+        let queued: u64 = rig.world.shards(0).iter().map(|shard| shard.pools[0].0.queued).sum();
+        assert_eq!((queued, rig.client.end), (1, None), "{mode:?}");
+
+        rig.command(1, ServerChange::Weight(1), true);
+        assert!(ping_pong(&mut rig, 100), "{mode:?}");
+        assert_eq!(attempts(&mut rig, 0), 2, "{mode:?}");
+    }
+}
+
+#[test]
+fn stalled_handshake_gives_way_only_at_a_limit() {
+    for (limit, stalled_after) in [(1, 0), (3, 1)] {
+        let mut config = config(PoolMode::Forward, &[BACKEND]);
+        config.pools[0].backends[0].max_connections = Some(limit);
+        let mut rig = Rig::new(1, &config);
+        rig.filter = Box::new(|segment| {
+            let receiver = segment.flow.local;
+            (receiver.addr == TEST_HOST.into() && receiver.port == 4001).then(Vec::new)
+        });
+        rig.send(true, syn_from(4001, 7));
+        rig.run_ms(10);
+
+        rig.connect();
+        assert!(ping_pong(&mut rig, 3_500), "limit {limit}");
+        rig.run_ms(5_000);
+        assert_eq!(usage(&mut rig.world, 0), (1 + stalled_after, stalled_after));
+    }
+}
