@@ -4,6 +4,7 @@
 
 mod failover;
 mod interop;
+mod production;
 mod recipe;
 mod relay;
 mod replay;
@@ -35,6 +36,11 @@ enum Drill {
     Stall(stall::Args),
     #[command(name = "recipe-drill")]
     Recipe(recipe::Args),
+    #[command(name = "production-drill")]
+    Production(production::Args),
+    /// A child process of the production drill.
+    #[command(hide = true)]
+    IdleBatch(production::batch::Args),
     Interop(interop::Args),
     ScaleOut(scale_out::Args),
 }
@@ -67,6 +73,8 @@ fn main() -> ExitCode {
         Drill::Tls(args) => tls::run(args),
         Drill::Stall(args) => stall::run(args),
         Drill::Recipe(args) => recipe::run(args),
+        Drill::Production(args) => production::run(args),
+        Drill::IdleBatch(args) => production::batch::run(args),
         Drill::Interop(args) => interop::run(args),
         Drill::ScaleOut(args) => scale_out::run(args),
     });

@@ -1,0 +1,118 @@
+//! The `[cluster]` table: the one from `holdfast init`, with a copy of its service and its pool for
+//! each further load.
+
+use harness::{Lab, VIP};
+use toml::{Table, Value, toml};
+
+use super::{Size, batch};
+
+/// The pool that `holdfast init` writes.
+pub const MAIN_POOL: &str = "backends";
+/// The number of clients that the file from `holdfast init` must hold without a change.
+const DEFAULT_CLIENTS: u64 = 100_000;
+
+pub const ECHO_PORT: u16 = 7;
+pub const DOWNLOAD_PORT: u16 = 19;
+pub const BUSY_PORT: u16 = 80;
+pub const BUSY_HEADER_PORT: u16 = 81;
+pub const WRITER_PORT: u16 = 5432;
+
+pub const OLD_WRITER: &str = "10.77.0.31";
+pub const NEW_WRITER: &str = "10.77.0.32";
+/// This backend has the download and the overloaded listeners, and joins the main pool later.
+pub const SPARE: &str = "10.77.0.33";
+
+/// Returns enough backends for the limits on source ports and on open files.
+pub fn main_backends(size: Size) -> Vec<String> {
+    let backends = size.idle_connections.div_ceil(batch::MAX_CONNECTIONS);
+    (1..=backends).map(|number| format!("10.77.0.{}", 100 + number)).collect()
+}
+
+/// Makes the lab's nodes use the drill's table whenever they start.
+pub fn install(lab: Lab, size: Size, overrides: &[Table]) -> Lab {
+    let mut cluster = run_init(&lab, size);
+    add_services(&mut cluster);
+    if size.idle_connections > DEFAULT_CLIENTS {
+        let limit = size.idle_connections as i64 * 5 / 4;
+        cluster.insert("max_connections".into(), limit.into());
+    }
+    cluster.extend(overrides.iter().flat_map(Table::clone));
+
+    // The lab's name and secret remain, because its witness uses them.
+    cluster.remove("name");
+    cluster.remove("secret");
+    let lines: String = cluster.iter().map(|(key, value)| format!("{key} = {value}\n")).collect();
+    lab.write("cluster.toml", &lines);
+    let edit = format!(
+        "/^secret =/r {}\n/^secret =/,/^\\[node]/{{ /^secret =\\|^\\[node]/!d }}",
+        lab.scratch("cluster.toml").display()
+    );
+    lab.set("LAB_EDIT", edit)
+}
+
+/// Edits the files of the running nodes.
+pub fn add_spare_backend(lab: &Lab) {
+    for node in lab.nodes() {
+        let path = lab.file(&format!("{node}.toml"));
+        let mut file: Table = std::fs::read_to_string(&path).unwrap().parse().unwrap();
+        let backends = file["cluster"]["pool"][0]["backend"].as_array_mut().unwrap();
+        backends.push(backend("spare", SPARE, ECHO_PORT));
+        std::fs::write(path, file.to_string()).unwrap();
+    }
+}
+
+fn run_init(lab: &Lab, size: Size) -> Table {
+    // The kernel of an appliance has no address on the LAN, so another machine runs the command.
+    let file = lab.sh(&format!(
+        "holdfast init --directory init --vip {VIP} --peer 10.77.0.2 --witness 10.77.0.9 \
+            --port {ECHO_PORT} --backend {} >/dev/null
+        cat init/node.toml",
+        main_backends(size).join(" ")
+    ));
+    file.parse::<Table>().unwrap()["cluster"].as_table().unwrap().clone()
+}
+
+fn add_services(cluster: &mut Table) {
+    add_service(cluster, "download", DOWNLOAD_PORT, pool_of(&[SPARE], DOWNLOAD_PORT));
+
+    let mut writers = pool_of(&[OLD_WRITER, NEW_WRITER], ECHO_PORT);
+    writers.extend(toml! { balance = "single_writer" });
+    add_service(cluster, "writer", WRITER_PORT, writers);
+
+    for (port, header) in [(BUSY_PORT, "none"), (BUSY_HEADER_PORT, "v1")] {
+        let mut pool = pool_of(&[SPARE], port);
+        pool.insert("proxy_header".into(), header.into());
+        // A check of the overloaded port would be right to fail.
+        pool.insert("check_port".into(), i64::from(ECHO_PORT).into());
+        add_service(cluster, &format!("busy-{port}"), port, pool);
+    }
+}
+
+fn add_service(cluster: &mut Table, name: &str, port: u16, pool_keys: Table) {
+    let mut service = cluster["service"][0].clone();
+    service["name"] = name.into();
+    service["pool"] = name.into();
+    service["port"] = i64::from(port).into();
+    cluster["service"].as_array_mut().unwrap().push(service);
+
+    let mut pool = cluster["pool"][0].clone();
+    pool["name"] = name.into();
+    pool.as_table_mut().unwrap().extend(pool_keys);
+    cluster["pool"].as_array_mut().unwrap().push(pool);
+}
+
+fn pool_of(hosts: &[&str], port: u16) -> Table {
+    let backends: Vec<Value> = (1..)
+        .zip(hosts)
+        .map(|(number, host)| backend(&format!("backend{number}"), host, port))
+        .collect();
+    toml! { backend = backends }
+}
+
+fn backend(name: &str, host: &str, port: u16) -> Value {
+    let address = format!("{host}:{port}");
+    Value::Table(toml! {
+        name = name
+        address = address
+    })
+}
