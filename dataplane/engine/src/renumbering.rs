@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::pool::{FIRST_REMOVED, MAX_REMOVED, Pool};
 use crate::retired::Files;
 use crate::settings::{BackendConfig, PoolSettings, ServiceKind, ServiceSettings, Settings};
 
@@ -77,6 +78,8 @@ pub(crate) struct PoolMatch {
     /// The index of the first pool with the same name.
     pub index: usize,
     backends: Vec<Option<u16>>,
+    /// The new indices of the backends that are removed ones before or after the reload.
+    removed: BTreeMap<u16, u16>,
 }
 
 impl PoolMap {
@@ -86,9 +89,51 @@ impl PoolMap {
             let index = index?;
             let backends = first_matches(&pool.backends, &to[index].backends, BackendConfig::key);
             let backends = backends.map(|index| u16::try_from(index?).ok()).collect();
-            Some(PoolMatch { index, backends })
+            Some(PoolMatch { index, backends, removed: BTreeMap::new() })
         });
         PoolMap(pools.collect())
+    }
+
+    /// Adds the `used` backends, given by their old pool and backend indices, that are missing from
+    /// either configuration. Returns the removed backends of each pool in `to`.
+    pub fn match_removed(
+        &mut self,
+        from: &[PoolSettings],
+        old_pools: &[Pool],
+        to: &[PoolSettings],
+        used: &BTreeSet<(u16, u16)>,
+    ) -> Vec<Vec<BackendConfig>> {
+        let mut all_removed = vec![Vec::new(); to.len()];
+        for (pool, matched) in self.0.iter_mut().enumerate() {
+            let Some(matched) = matched else { continue };
+            let with_config = |backend: u16| {
+                let configured = from[pool].backends.get(usize::from(backend));
+                Some((backend, configured.or(old_pools[pool].removed_config(backend))?.clone()))
+            };
+            let (indices, configs): (Vec<_>, Vec<_>) = used
+                .range((pool as u16, 0)..=(pool as u16, u16::MAX))
+                .filter(|(_, backend)| matched.backend(*backend).is_none())
+                .filter_map(|&(_, backend)| with_config(backend))
+                .unzip();
+            if configs.is_empty() {
+                continue;
+            }
+
+            let removed = &mut all_removed[matched.index];
+            let added_again =
+                first_matches(&configs, &to[matched.index].backends, BackendConfig::key);
+            for ((old_index, config), new_index) in
+                indices.into_iter().zip(&configs).zip(added_again)
+            {
+                if let Some(new_index) = new_index {
+                    matched.removed.insert(old_index, new_index as u16);
+                } else if removed.len() < MAX_REMOVED {
+                    matched.removed.insert(old_index, FIRST_REMOVED + removed.len() as u16);
+                    removed.push(config.clone());
+                }
+            }
+        }
+        all_removed
     }
 
     /// Returns `None` if the pool is missing from either configuration.
@@ -100,7 +145,8 @@ impl PoolMap {
 impl PoolMatch {
     /// Returns `None` if the backend is missing from either pool.
     pub fn backend(&self, backend: u16) -> Option<u16> {
-        *self.backends.get(usize::from(backend))?
+        let configured = self.backends.get(usize::from(backend)).copied().flatten();
+        configured.or_else(|| self.removed.get(&backend).copied())
     }
 }
 

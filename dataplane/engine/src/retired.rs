@@ -43,7 +43,7 @@ pub(crate) struct Files {
     /// The number of the first retired service.
     first: u16,
     retired: Vec<Retired>,
-    /// The number of the first pool that only retired services use.
+    /// The number of the first retired pool, which only retired services and open connections use.
     first_pool: u16,
 }
 

@@ -1,5 +1,7 @@
 //! Connection end reasons, and the log of ended connections.
 
+use arrayvec::ArrayString;
+
 use crate::addr::{Endpoint, Flow};
 use crate::relay::{Coverage, Protection, ReplayCause};
 use crate::service::relay::Why;
@@ -12,6 +14,8 @@ use crate::tls::{TlsFailure, Version};
 
 /// Maximum number of buffered entries. Further entries are dropped and counted.
 const CAPACITY: usize = 1024;
+/// Maximum length of the label of a removed backend. It is stored inline to avoid an allocation.
+const MAX_LABEL_BYTES: usize = 128;
 
 /// A connection log entry for a client connection that has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,6 +28,7 @@ pub struct ConnectionEnd {
     pub service: u16,
     /// For a relay, the indices of the pool and of the last backend tried.
     pub server: Option<(u16, u16)>,
+    pub(crate) removed_label: Option<ArrayString<MAX_LABEL_BYTES>>,
     pub bytes_in: u64,
     pub bytes_out: u64,
     pub lasted_us: u64,
@@ -50,12 +55,29 @@ impl ConnectionEnd {
         if self.is_idle { "idle_timeout" } else { self.why.name() }
     }
 
+    /// Returns `POOL/BACKEND`, truncated to 128 bytes, if a reload has removed the backend. The indices
+    /// in [`server`](Self::server) are then outside the configuration.
+    #[must_use]
+    pub fn removed_backend(&self) -> Option<&str> {
+        self.removed_label.as_deref()
+    }
+
+    pub(crate) fn label_removed(&mut self, pool: &str, backend: &str) {
+        let label = self.removed_label.insert(ArrayString::new());
+        for character in [pool, "/", backend].into_iter().flat_map(str::chars) {
+            if label.try_push(character).is_err() {
+                break;
+            }
+        }
+    }
+
     pub(crate) fn new(flow: Flow, service: u16) -> ConnectionEnd {
         ConnectionEnd {
             flow,
             service,
             behind: None,
             server: None,
+            removed_label: None,
             bytes_in: 0,
             bytes_out: 0,
             lasted_us: 0,
@@ -79,12 +101,14 @@ pub(crate) struct EndLog {
 }
 
 impl EndLog {
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
     /// Passes each buffered entry to `report`, and returns the number of entries that were dropped.
     #[inline]
     pub fn drain(&mut self, report: impl FnMut(ConnectionEnd)) -> u64 {
-        if self.entries.is_empty() {
-            return 0;
-        }
         self.entries.drain(..).for_each(report);
         std::mem::take(&mut self.dropped)
     }

@@ -49,7 +49,7 @@ use crate::snapshot::{Reader, SnapshotError, Writer};
 use crate::time::Instant;
 use crate::wire::proxy;
 
-/// Sentinel index for a service, pool or backend that was removed by a reload.
+/// Sentinel index for a service, pool or backend that a reload has removed without a trace.
 pub(crate) const REMOVED: u16 = u16::MAX;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,9 +1,11 @@
 //! Executes the [`Decision`] that follows a failed try of a forwarded client.
 
 use super::queued::QueuedClient;
-use super::{ForwardChange, ForwardContext, Forwarded, REMOVED};
+use super::{ForwardChange, ForwardContext, Forwarded};
 use crate::group::Priority;
-use crate::pool::{Attempt, Choice, Decision, RetryRules, Selection, Situation, Trigger};
+use crate::pool::{
+    Attempt, Choice, Decision, RetryRules, Selection, Situation, Trigger, is_removed,
+};
 use crate::relay::{Applicant, port_stride};
 
 impl ForwardContext<'_> {
@@ -53,7 +55,7 @@ impl ForwardContext<'_> {
             Some(_) => backends.usable_writer(&self.base.config.pools[pool]) == Some(old.index),
             None => backends.is_available(old.index),
         };
-        let last_backend = Some(old.index).filter(|&index| index != REMOVED);
+        let last_backend = Some(old.index).filter(|&index| !is_removed(index));
         let applicant = Applicant { last_backend, ..applicant_of(&old) };
         let situation = self.situation(id, change, rules);
         let mut attempt = old.attempt;

@@ -240,15 +240,6 @@ impl ForwardTable {
         }
     }
 
-    /// Adds the number of open connections of each backend to `connections`, which is indexed by pool and backend.
-    pub fn count_by_backend(&self, connections: &mut [Vec<u32>]) {
-        for connection in self.open() {
-            let pool = connections.get_mut(usize::from(connection.pool));
-            let backend = pool.and_then(|pool| pool.get_mut(usize::from(connection.index)));
-            backend.into_iter().for_each(|count| *count += 1);
-        }
-    }
-
     /// Returns the number of open forwarded connections of a service, and how many of them are half-open.
     pub fn count_of_service(&self, service: usize) -> (usize, usize) {
         let own = || self.open().filter(|connection| usize::from(connection.service) == service);

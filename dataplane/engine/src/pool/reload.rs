@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{Backend, BackendCounts, Pool};
+use crate::addr::Addr;
 use crate::renumbering::PoolMatch;
 use crate::settings::PoolSettings;
 
@@ -67,6 +68,18 @@ impl Pool {
                 let centered = i64::from(backend.credit) - credit_sum / kept;
                 backend.credit = centered.clamp(-share_sum, share_sum) as i32;
             }
+        }
+    }
+
+    /// Discards the attempts, weights, health and resolved addresses that a retired pool has kept.
+    pub fn revive(&mut self, config: &PoolSettings, is_unchecked: impl Fn(usize) -> bool) {
+        for (index, (backend, config)) in self.backends.iter_mut().zip(&config.backends).enumerate()
+        {
+            backend.counts.opened = 0;
+            backend.counts.failed = 0;
+            backend.counts.weight = config.weight;
+            backend.counts.down = is_unchecked(index);
+            backend.counts.addr = Some(config.endpoint.addr).filter(Addr::is_host);
         }
     }
 

@@ -1,5 +1,7 @@
 //! The invariants that relays maintain between steps.
 
+use std::collections::BTreeMap;
+
 use super::Relays;
 use crate::buffer::BLOCK_BYTES;
 use crate::connections::Slots;
@@ -19,8 +21,7 @@ impl Relays {
         pools: &[Pool],
         forwarded: &ForwardTable,
     ) -> Result<(), &'static str> {
-        let mut connections: Vec<_> =
-            pools.iter().map(|pool| vec![0; pool.backends().count()]).collect();
+        let mut connections = BTreeMap::new();
         for id in 0..slots.all().len() as u32 {
             let Some((tcb, relay)) = slots.tcb(id).zip(slots.relay(id)) else { continue };
             ensure(self.replays.implied_mode(id) == Some(relay.mode), "relay mode")?;
@@ -28,10 +29,8 @@ impl Relays {
             if relay.occupies_backend()
                 && let Some(pool) = relay.pool()
             {
-                let backends = connections.get_mut(pool).ok_or("relay pool index")?;
-                if let Some(count) = backends.get_mut(usize::from(relay.own_backend)) {
-                    *count += 1;
-                }
+                ensure(pool < pools.len(), "relay pool index")?;
+                *connections.entry((pool, relay.own_backend)).or_insert(0) += 1;
             }
 
             // The standby table checks the legs of its mirrors.
@@ -40,11 +39,15 @@ impl Relays {
             }
         }
 
-        forwarded.count_by_backend(&mut connections);
-        let counted = pools
-            .iter()
-            .map(|pool| pool.backends().map(|backend| backend.connections).collect::<Vec<_>>());
-        ensure(connections.into_iter().eq(counted), "backend connection count")?;
+        for connection in forwarded.open() {
+            *connections.entry((connection.pool.into(), connection.index)).or_insert(0) += 1;
+        }
+        for (index, pool) in pools.iter().enumerate() {
+            for (backend, counted) in pool.connections() {
+                let found = connections.get(&(index, backend)).copied().unwrap_or(0);
+                ensure(found == counted, "backend connection count")?;
+            }
+        }
 
         self.clients.check(slots)?;
         self.replays.check(slots)

@@ -6,7 +6,7 @@
 //! A client that is failing over to another backend bypasses the queue if a backend has capacity.
 
 use crate::group::Priority;
-use crate::pool::{Attempt, Choice, Decision, RetryRules, Situation, Trigger};
+use crate::pool::{Attempt, Choice, Decision, RetryRules, Situation, Trigger, is_removed};
 use crate::relay::clients::Routing;
 use crate::relay::{Applicant, ProxyStatus, RelayContext, ReplayCause};
 use crate::service::relay::{Phase, Relay, Side, Why};
@@ -128,7 +128,7 @@ impl RelayContext<'_> {
         let applicant = Applicant {
             pool,
             addr: self.clients.proxied(client).unwrap_or(&tcb.flow).remote.addr,
-            last_backend: relay.backend,
+            last_backend: relay.backend.filter(|&backend| !is_removed(backend)),
             priority: if bypasses_queue { Priority::Immediate } else { Priority::InTurn },
             is_stateful,
         };

@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use super::Relays;
 use crate::connections::{Slot, Slots};
-use crate::pool::{IsUnchecked, Pool};
+use crate::pool::{IsUnchecked, Pool, is_removed};
 use crate::relay::RelayContext;
 use crate::renumbering::PoolMap;
 use crate::retired::Needs;
 use crate::service::ServiceState;
 use crate::service::relay::{Mode, Side};
-use crate::settings::{PoolSettings, Settings};
+use crate::settings::{BackendConfig, PoolSettings, Settings};
 use crate::tcp::tcb::TcbFlags;
 
 impl Relays {
@@ -39,10 +39,12 @@ impl RelayContext<'_> {
     }
 
     /// Switches to the new configuration's pools, matched by name. Retained backends keep their weight and health.
+    /// `removed` has the removed backends of each new pool.
     pub fn reload(
         &mut self,
         old_config: &Settings,
         old_to_new: &PoolMap,
+        removed: Vec<Vec<BackendConfig>>,
         is_unchecked: Option<IsUnchecked<'_>>,
     ) {
         let marks = self.marks_before_reload(old_config);
@@ -52,7 +54,8 @@ impl RelayContext<'_> {
         }
 
         // The legs are counted again as they are renumbered.
-        for pool in self.pools.iter_mut() {
+        for (pool, removed) in self.pools.iter_mut().zip(removed) {
+            pool.set_removed(removed);
             pool.forget_connections();
         }
         self.renumber_mirrors(old_to_new);
@@ -60,6 +63,20 @@ impl RelayContext<'_> {
 
         self.clients.reload(new_config, self.slots, self.scheduler);
         self.reload_standbys(&marks);
+    }
+
+    /// Discards the removed backends, which revision 1 lacks. Their connections continue.
+    pub fn forget_removed_backends(&mut self) {
+        for pool in self.pools.iter_mut() {
+            pool.set_removed(Vec::new());
+        }
+
+        // An earlier release would make a client without `redispatch` wait for that backend.
+        for slot in self.slots.iter_mut() {
+            if let ServiceState::Relay(relay) = &mut slot.service {
+                relay.backend.take_if(|backend| is_removed(*backend));
+            }
+        }
     }
 
     /// Creates the pools of the new configuration. Each inherits the state of its predecessor.

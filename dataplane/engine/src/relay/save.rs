@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{RelayContext, Relays};
 use crate::connections::Slots;
-use crate::pool::{Pool, ReplayCounts};
+use crate::pool::{Pool, ReplayCounts, is_removed};
 use crate::service::relay::Mode;
 use crate::snapshot::{Reader, Snapshot, SnapshotError, Writer};
 use crate::tcp::Shared;
@@ -76,8 +76,8 @@ impl RelayContext<'_> {
         Ok(())
     }
 
-    /// Derives what a snapshot does not store: each relay's mode, the side of each detached leg, and the draining legs'
-    /// share of the backends' counts.
+    /// Derives what a snapshot does not store: each relay's mode, the side of each detached leg, the draining legs'
+    /// share of the backends' counts, and the counts of removed backends.
     pub fn finish_restore(&mut self) {
         for id in 0..self.slots.all().len() as u32 {
             let Some((tcb, relay)) = self.slots.leg(id) else { continue };
@@ -85,11 +85,19 @@ impl RelayContext<'_> {
             if relay.is_detached() && tcb.has(TcbFlags::ACTIVE) {
                 relay.restore_as_backend();
             }
-            if relay.is_draining
+            if (relay.is_draining || relay.occupies_backend() && is_removed(relay.own_backend))
                 && let Some(pool) = relay.pool().and_then(|pool| self.pools.get_mut(pool))
                 && let Some(counts) = pool.backend(relay.own_backend)
             {
                 counts.connections = counts.connections.saturating_add(1);
+            }
+        }
+
+        for connection in self.forwarded.open().filter(|connection| is_removed(connection.index)) {
+            if let Some(pool) = self.pools.get_mut(usize::from(connection.pool))
+                && let Some(counts) = pool.backend(connection.index)
+            {
+                counts.connections += 1;
             }
         }
     }

@@ -40,11 +40,13 @@ struct Planner<'a> {
 }
 
 impl Files {
-    /// Plans a reload. `needs` has an entry for each old service.
+    /// Plans a reload. `needs` has an entry for each old service. The `used_pools` are retired if
+    /// `config` lacks them.
     pub fn plan(
         &self,
         old: &Settings,
         needs: &[Needs],
+        used_pools: impl Iterator<Item = u16>,
         config: &Settings,
         content: &Arc<Content>,
     ) -> Plan {
@@ -60,6 +62,13 @@ impl Files {
             let is_used = needs.connections > 0 || needs.has_forwarded;
             let number = is_used.then(|| planner.place(service, needs, successor));
             planner.plan.numbers.push(number.flatten());
+        }
+
+        for pool in used_pools {
+            // The last index stands for an unknown pool.
+            if planner.plan.config.pools.len() < usize::from(u16::MAX) {
+                planner.keep_pool(pool);
+            }
         }
         planner.plan
     }

@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use super::removed::UsedBackends;
 use super::{Shard, Slot};
 use crate::connections::{ServiceUse, connections};
 use crate::content::Content;
@@ -105,13 +106,19 @@ impl Shard {
         }
         self.now = self.now.max(now);
         self.options = Default::default();
+        let used = self.used_backends();
+
         // The rest of the reload matches pools by name.
         for (index, name) in renamed_pools(&self.config, &self.files, config) {
             Arc::make_mut(&mut self.config).0.pools[index].name = name.into();
+            self.reelect_if_merged(index, &used);
         }
+        let retired_pools = self.retired_pool_names();
         let _bindings = self.group.bind_successors(&self.config, config);
+        let used_pools = used.iter().map(|&(pool, _)| pool);
         let Plan { config: new, files, numbers } =
-            self.files.plan(&self.config, &self.needs(), config, content);
+            self.files.plan(&self.config, &self.needs(), used_pools, config, content);
+
         let changes_sources = config.sources != self.config.sources;
         if changes_sources {
             self.group.publish_sources(&self.usage, false);
@@ -124,7 +131,12 @@ impl Shard {
         if changes_sources {
             self.group.publish_sources(&self.usage, true);
         }
-        self.reload_pools(&old, is_unchecked);
+
+        self.reload_pools(&old, &used, is_unchecked);
+        if self.revision() >= 2 {
+            self.revive_pools(&retired_pools, is_unchecked);
+        }
+
         self.shared.tls.relist(|id| Some(self.slots.tcb(id)?.service));
         for id in 0..self.slots.all().len() as u32 {
             connections!(self).migrate_http(id);
@@ -154,9 +166,15 @@ impl Shard {
     }
 
     /// Switches the pools, and everything that refers to them, from `old` to the current settings.
-    pub(super) fn reload_pools(&mut self, old: &Settings, is_unchecked: Option<IsUnchecked<'_>>) {
-        let old_to_new = PoolMap::new(&old.pools, &self.config.pools);
-        self.relays().reload(old, &old_to_new, is_unchecked);
+    pub(super) fn reload_pools(
+        &mut self,
+        old: &Settings,
+        used: &UsedBackends,
+        is_unchecked: Option<IsUnchecked<'_>>,
+    ) {
+        let mut old_to_new = PoolMap::new(&old.pools, &self.config.pools);
+        let removed = old_to_new.match_removed(&old.pools, &self.pools, &self.config.pools, used);
+        self.relays().reload(old, &old_to_new, removed, is_unchecked);
         self.forwarding.renumber_backends(&old_to_new, &mut self.pools);
         self.group.share_pools(&self.config, &mut self.pools);
         self.group.reload(&view!(self, self.relays.queues()));

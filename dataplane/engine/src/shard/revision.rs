@@ -15,6 +15,8 @@
 //! - A forwarded client pauses and queues like a relayed one, and keeps its retry rules in a reload.
 //! - If a backend has no free source port, another backend is used.
 //! - A forwarded connection that a command terminates remains until its endpoints have been reset.
+//! - A reload keeps the [removed](super::removed) backends and pools that have connections, and
+//!   returns the connections to a backend that is added again.
 
 use super::Shard;
 use crate::time::Instant;
@@ -32,6 +34,9 @@ impl Shard {
     /// Raises or lowers the revision, up to [`REVISION`]. Replicated like a step, but sends no packets.
     pub fn set_revision(&mut self, now: Instant, revision: u8) {
         self.now = self.now.max(now);
+        if self.revision() >= 2 && revision < 2 {
+            self.relays().forget_removed_backends();
+        }
         self.shared.revision = revision.min(REVISION);
         self.relays().reassign_sources();
         if revision < 2 {

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use super::Shard;
 use crate::connections::{connections, save_deferred};
 use crate::group::{restore_writers, save_writers};
+use crate::pool::{restore_removed, save_removed};
 use crate::snapshot::{Reader, SnapshotError, Writer};
 use crate::tcp::tcb::TcbFlags;
 
@@ -41,6 +42,8 @@ const FROM_PROXY: u16 = 12;
 const PAUSED: u16 = 13;
 /// The section that holds the forwarded clients whose next SYN will join a queue.
 const QUEUED: u16 = 14;
+/// The section that holds the removed backends of each pool.
+const REMOVED_BACKENDS: u16 = 15;
 
 impl Shard {
     pub(super) fn save_sections(&self, out: &mut Writer<'_>) {
@@ -54,6 +57,7 @@ impl Shard {
         save_section(CACHES, out, |out| self.slots.save_caches(out));
         save_section(PAUSED, out, |out| self.forwarding.save_paused(out));
         save_section(QUEUED, out, |out| self.forwarding.queued.save(out));
+        save_section(REMOVED_BACKENDS, out, |out| save_removed(&self.pools, out));
         if self.revision() > 0 {
             save_section(REVISION, out, |out| out.u8(self.revision()));
         }
@@ -83,6 +87,7 @@ impl Shard {
                 IDLE | FROM_PROXY => self.restore_flags(tag, &mut Reader::new(body))?,
                 PAUSED => self.forwarding.restore_paused(&mut Reader::new(body))?,
                 QUEUED => self.forwarding.queued.restore(&mut Reader::new(body))?,
+                REMOVED_BACKENDS => restore_removed(&mut self.pools, &mut Reader::new(body))?,
                 _ => {}
             }
         }

@@ -1,5 +1,6 @@
 //! Tests of limits, balancing and single writers across the shards of a group.
 
+mod removed;
 mod rig;
 
 use engine::settings::{AtLimit, Balance, PoolMode, Rate, SettingsBuilder, StandbySettings};

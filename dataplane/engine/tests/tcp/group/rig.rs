@@ -102,6 +102,18 @@ impl Rig {
         }
     }
 
+    /// Applies an input to one shard at a time.
+    pub fn apply(&mut self, input: impl Fn(&mut Shard, Instant, &mut Recorder)) {
+        for index in 0..SHARDS.into() {
+            self.input(index, &input);
+            self.settle();
+        }
+    }
+
+    pub fn primaries(&mut self) -> impl Iterator<Item = &mut Shard> {
+        self.shards.iter_mut().map(|[primary, _]| primary)
+    }
+
     /// Connects clients one after another. Each sends its number, counting from zero.
     pub fn connect(&mut self, count: u16) {
         for number in self.clients..self.clients + count {

@@ -41,12 +41,15 @@ fn connections_survive_pool_replacement() {
     let mut new: SettingsBuilder = relay_config(3);
     new.pools[0].name = "other".into();
     new.pools[0].backends.drain(..2);
-    net.reload(new);
+    net.reload(new.clone());
     begin(&mut net, 2);
-    assert_eq!(opened(&net), [[2]], "the old pool must be gone");
+    assert_eq!(opened(&net), [vec![2], vec![2, 2]], "the old pool must not get new connections");
     net.kill(10_000);
     finish(&mut net, 60_000_000);
     net.assert_empty();
+
+    net.reload(new);
+    assert_eq!(opened(&net), [[2]], "the old pool must be gone");
 }
 
 /// Runs one exchange whose first bytes arrive after two reloads with `change` and a takeover.

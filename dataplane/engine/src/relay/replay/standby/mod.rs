@@ -18,6 +18,7 @@ pub(super) use table::Mirror;
 pub(in crate::relay) use table::Standbys;
 
 use super::ReplayCause;
+use crate::pool::is_removed;
 use crate::relay::RelayContext;
 use crate::relay::linger::lingers;
 use crate::relay::replay::mode::Transition;
@@ -197,7 +198,9 @@ impl RelayContext<'_> {
             if let Some((_, relay)) =
                 self.slots.leg(id).filter(|(tcb, _)| tcb.has(TcbFlags::ACTIVE))
             {
-                relay.backend = relay.backend.and_then(|backend| pool?.backend(backend));
+                // What a removed backend still takes from a draining leg makes no other one stale.
+                let backend = relay.backend.and_then(|backend| pool?.backend(backend));
+                relay.backend = backend.filter(|&backend| !is_removed(backend));
             }
             let Some(mut mirror) = self.replays.standbys.take_mirror(id) else { continue };
             for leg in &mut mirror.legs {
