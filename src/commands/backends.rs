@@ -64,12 +64,21 @@ fn backend_command(args: &BackendsArgs) -> anyhow::Result<Option<BackendCommand>
     let (pool, backend) = (pool.to_owned(), backend.to_owned());
     let reset = args.action == Disable;
     let clear_stale = args.action == Enable;
-    Ok(Some(BackendCommand { pool, backend, weight, reset, clear_stale, elsewhere: Vec::new() }))
+    Ok(Some(BackendCommand {
+        pool,
+        backend,
+        weight,
+        reset,
+        clear_stale,
+        removed: false,
+        elsewhere: Vec::new(),
+    }))
 }
 
 fn describe(command: &BackendCommand) -> String {
     let BackendCommand { pool, backend, weight, reset, elsewhere, .. } = command;
     let clients = match weight.unwrap_or_default() {
+        0 if command.removed => "was removed and receives no new connections".to_owned(),
         0 => "receives no new connections".to_owned(),
         weight => format!("receives new connections with weight {weight}"),
     };
@@ -122,6 +131,7 @@ fn render(pools: &[PoolStatus]) -> String {
     ]);
     let rows = pools.iter().flat_map(|pool| pool.backends.iter().map(move |b| (pool, b)));
     for (pool, backend) in rows {
+        let total = |text: String| if backend.removed { "-".into() } else { text };
         table.row([
             pool.name.clone(),
             backend.name.clone(),
@@ -130,10 +140,10 @@ fn render(pools: &[PoolStatus]) -> String {
             health(backend),
             since(backend),
             text::count(backend.connections),
-            text::count(backend.opened),
-            text::count(backend.failed),
-            text::bytes(backend.bytes_to),
-            text::bytes(backend.bytes_from),
+            total(text::count(backend.opened)),
+            total(text::count(backend.failed)),
+            total(text::bytes(backend.bytes_to)),
+            total(text::bytes(backend.bytes_from)),
         ]);
     }
     table.render(0)
@@ -181,9 +191,12 @@ fn weight(backend: &BackendStatus) -> String {
     format!("{}{backup}{}", backend.weight, if backend.writer { " writer" } else { "" })
 }
 
-/// Returns the health state and any failure reason, or `-` if the backend has no health check. A stale backend is
-/// shown as such, whatever its health.
+/// Returns the health state and any failure reason, or `-` if the backend has no health check. A stale or removed
+/// backend is shown as such, whatever its health.
 pub fn health(backend: &BackendStatus) -> String {
+    if backend.removed {
+        return "removed".into();
+    }
     if let Some(cause) = &backend.stale {
         return format!("stale: {}", text::printable(cause));
     }

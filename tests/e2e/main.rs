@@ -41,6 +41,7 @@ mod page;
 mod pools;
 mod relay;
 mod reload;
+mod removed_backends;
 mod replay;
 mod rollback;
 mod routed;

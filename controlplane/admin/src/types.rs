@@ -253,6 +253,10 @@ pub struct BackendStatus {
     /// Whether the backend is the single writer of its pool.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub writer: bool,
+    /// Whether a reload has removed the backend. It is listed while it has connections, with no other
+    /// counters. A configured backend may have the same name.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub removed: bool,
 }
 
 /// The result of a node's health checks of a backend.
@@ -279,6 +283,9 @@ pub struct BackendCommand {
     /// Whether the backend has been resynchronized, so that it is no longer stale.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub clear_stale: bool,
+    /// Whether the backend is no longer configured. The node that receives the command sets this.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub removed: bool,
     /// The groups that the command did not reach. Set only in responses.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub elsewhere: Vec<UnreachedGroup>,

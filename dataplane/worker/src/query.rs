@@ -10,6 +10,7 @@ use engine::addr::{Addr, Endpoint};
 use engine::counters::Stats;
 use engine::guard::GuardCounters;
 use engine::pool::{BackendCounts, PoolCounts};
+use engine::settings::BackendConfig;
 use engine::shard::{
     ConnectionInfo, Coverage, ForwardedInfo, MemoryUse, Misfit, Protection, ReplayCause,
     ServerOrder, Staleness, StandbyCounts,
@@ -49,12 +50,23 @@ pub enum Query {
     Misfit(Arc<Revision>, Sender<Option<Misfit>>),
     /// An operator command for a relay backend. The response is true if the worker is active and will execute it.
     Backend(ServerOrder, Sender<bool>),
+    /// Like [`Query::Backend`], for a backend that a reload has removed.
+    RemovedBackend(Arc<RemovedCommand>, Sender<bool>),
     /// Declares a backend, given by pool and index, up to date. The response is the value that the shards will reach,
     /// or `None` if the worker is not active.
     ClearStaleness((u16, u16), Sender<Option<Staleness>>),
     /// Starts or stops capturing frames on the service LAN. The response is the previous tap, because the worker must
     /// not free it.
     Capture(Option<Box<Tap>>, Sender<Option<Box<Tap>>>),
+}
+
+/// Drains a removed backend. Its indices differ between shards, so each shard looks them up.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RemovedCommand {
+    pub pool: String,
+    pub config: BackendConfig,
+    /// Whether to reset the backend's connections too.
+    pub ends: bool,
 }
 
 /// The peers' addresses, ordered by [`PeerIndex`]. Their number and IP versions must not change.
@@ -114,6 +126,8 @@ pub struct ListedConnection {
     pub backend: Option<ConnectionInfo>,
     /// The index of the backend's pool, and of the backend within that pool.
     pub backend_index: Option<(u16, u16)>,
+    /// The backend's name, if a reload has removed it.
+    pub removed_backend: Option<String>,
     /// Whether the connection would survive a backend failure; `None` if replay is disabled.
     pub coverage: Option<Coverage>,
     /// The reason why the connection would not survive a backend failure.
@@ -122,6 +136,8 @@ pub struct ListedConnection {
     pub protection: Option<Protection>,
     /// The index of a protected client's standby within its pool.
     pub standby: Option<u16>,
+    /// The standby's name, if a reload has removed it.
+    pub removed_standby: Option<String>,
     /// The client's TLS session, once its handshake has completed.
     pub tls: Option<Details>,
 }
@@ -130,6 +146,8 @@ pub struct ListedConnection {
 pub struct ListedForwarded {
     /// The connection, with the latest byte counts available on this node.
     pub info: ForwardedInfo,
+    /// The backend's name, if a reload has removed it.
+    pub removed_backend: Option<String>,
     /// The TCP state. An inactive node can only distinguish half-open from established connections.
     pub state: State,
     /// Time since data last passed, in microseconds. Available only on the active node.
@@ -155,8 +173,17 @@ pub struct ShardSummary {
     pub standbys: Vec<(StandbyCounts, Vec<Staleness>)>,
     /// For each pool, the index of its single writer, if it has one.
     pub writers: Vec<Option<u16>>,
+    pub removed: Vec<RemovedSummary>,
     pub tls: TlsCounts,
     pub handshakes_in_progress: usize,
+}
+
+/// A backend that a reload has removed, and to which a shard may still have connections.
+#[derive(Clone, Debug)]
+pub struct RemovedSummary {
+    pub pool: String,
+    pub config: BackendConfig,
+    pub connections: u32,
 }
 
 #[derive(Clone, Debug)]

@@ -32,7 +32,7 @@ pub fn row(shard: u16, listed: &ListedConnection, cluster: &Cluster) -> ConnRow 
         client: listed.original_client.as_ref().map(socket_address),
         backend: listed.backend.as_ref().map(|info| {
             let name = listed.backend_index.and_then(|index| backend_name(index, cluster));
-            Box::new(backend_leg(info, name))
+            Box::new(backend_leg(info, listed.removed_backend.clone().or(name)))
         }),
         forwarded: false,
     }
@@ -40,11 +40,13 @@ pub fn row(shard: u16, listed: &ListedConnection, cluster: &Cluster) -> ConnRow 
 
 /// Returns the row for a forwarded connection. Queue sizes and RTTs are known only to its endpoints.
 pub fn forwarded_row(shard: u16, listed: &ListedForwarded, cluster: &Cluster) -> ConnRow {
-    let ListedForwarded { info, state: tcp_state, idle_us } = listed;
+    let ListedForwarded { info, removed_backend, state: tcp_state, idle_us } = listed;
     let (bytes_in, bytes_out) = (info.reported.bytes_in, info.reported.bytes_out);
     let stats = ConnStats { bytes_in, bytes_out, idle_us: *idle_us, ..ConnStats::default() };
     let backend = BackendLeg {
-        name: backend_name(info.server_place, cluster)
+        name: removed_backend
+            .clone()
+            .or_else(|| backend_name(info.server_place, cluster))
             .unwrap_or_else(|| info.server.remote.to_string()),
         state: state(*tcp_state),
         local: socket_address(&info.server.local),
@@ -118,7 +120,8 @@ fn standby(listed: &ListedConnection, cluster: &Cluster) -> Option<ConnStandby> 
     let index = listed.backend_index.map(|(pool, _)| pool).zip(listed.standby);
     Some(match listed.protection?.cause() {
         None => {
-            ConnStandby::Protected { backend: index.and_then(|index| backend_name(index, cluster)) }
+            let name = index.and_then(|index| backend_name(index, cluster));
+            ConnStandby::Protected { backend: listed.removed_standby.clone().or(name) }
         }
         Some(cause) => ConnStandby::Unprotected { cause: cause.name().to_owned() },
     })

@@ -2,6 +2,7 @@
 
 mod backends;
 mod peers;
+mod removed;
 
 use std::{
     collections::BTreeSet,
@@ -564,6 +565,7 @@ fn pools(summaries: &[Summary], cluster: &Cluster) -> Vec<PoolStatus> {
         health::add(&mut pool.backends, index, summaries);
         pools.push(pool);
     }
+    removed::add_to(&mut pools, summaries);
     pools
 }
 

@@ -4,8 +4,8 @@
 use std::{collections::BTreeMap, fmt::Write as _};
 
 use admin::{
-    Bucket, Counters, Distribution, GroupStatus, LatencyReport, RegisterStatus, StandbyStatus,
-    Status, TlsStatus,
+    Bucket, Counters, Distribution, GroupStatus, LatencyReport, PoolStatus, RegisterStatus,
+    StandbyStatus, Status, TlsStatus,
 };
 use controlplane::fitness::Test;
 use controlplane::{NodeState, fields::FileState, status::PathStatus};
@@ -257,10 +257,10 @@ fn group(group: &GroupStatus, metrics: &mut Metrics) {
         metrics.gauge("group_service_connections", help, &labels, service.connections as f64);
     }
     for pool in &group.pools {
-        for backend in &pool.backends {
-            let labels = [label, ("pool", &pool.name), ("backend", &backend.name)];
+        for (backend, connections) in connections_by_name(pool) {
+            let labels = [label, ("pool", &pool.name), ("backend", backend)];
             let help = "Number of the group's client connections, by backend.";
-            metrics.gauge("group_backend_connections", help, &labels, backend.connections as f64);
+            metrics.gauge("group_backend_connections", help, &labels, connections as f64);
         }
     }
 }
@@ -390,7 +390,13 @@ fn pools(status: &Status, metrics: &mut Metrics) {
             standby_protection(&pool.name, standby, metrics);
         }
 
-        for backend in &pool.backends {
+        for (backend, connections) in connections_by_name(pool) {
+            let labels = [("pool", &*pool.name), ("backend", backend)];
+            let help = "Number of client connections to the backend.";
+            metrics.gauge("backend_connections", help, &labels, connections as f64);
+        }
+
+        for backend in pool.backends.iter().filter(|backend| !backend.removed) {
             let labels = [("pool", &*pool.name), ("backend", &backend.name)];
             if let Some(health) = &backend.health {
                 let help = "Whether the backend passes this node's health checks.";
@@ -402,8 +408,6 @@ fn pools(status: &Status, metrics: &mut Metrics) {
             }
             let help = "Weight of the backend, which determines its share of new clients.";
             metrics.gauge("backend_weight", help, &labels, backend.weight.into());
-            let help = "Number of client connections to the backend.";
-            metrics.gauge("backend_connections", help, &labels, backend.connections as f64);
 
             let totals = [
                 ("opened", "Connections opened to the backend.", backend.opened),
@@ -421,6 +425,15 @@ fn pools(status: &Status, metrics: &mut Metrics) {
             }
         }
     }
+}
+
+/// A removed backend may have the name of another one, but the labels of a series must be unique.
+fn connections_by_name(pool: &PoolStatus) -> BTreeMap<&str, u64> {
+    let mut sums = BTreeMap::new();
+    for backend in &pool.backends {
+        *sums.entry(&*backend.name).or_default() += backend.connections;
+    }
+    sums
 }
 
 fn standby_protection(pool: &str, standby: &StandbyStatus, metrics: &mut Metrics) {
@@ -479,6 +492,24 @@ mod tests {
 
     use super::*;
     use crate::{commands::status::testing, run::api::latency};
+
+    #[test]
+    fn removed_backends_only_add_to_the_connections_of_their_name() {
+        let backend = |name: &str, removed| admin::BackendStatus {
+            name: name.into(),
+            connections: 2,
+            removed,
+            ..Default::default()
+        };
+        let mut status = testing::primary();
+        status.pools[0].backends =
+            vec![backend("moved", false), backend("moved", true), backend("gone", true)];
+
+        let text = text(&status, &LatencyReport::default());
+        assert!(text.contains("backend_connections{pool=\"db\",backend=\"moved\"} 4\n"), "{text}");
+        assert!(text.contains("backend_connections{pool=\"db\",backend=\"gone\"} 2\n"), "{text}");
+        assert_eq!(text.matches("holdfast_backend_weight{").count(), 1, "{text}");
+    }
 
     #[test]
     fn metrics_have_one_type_line_and_escaped_labels() {

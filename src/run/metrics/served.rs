@@ -90,7 +90,7 @@ fn totals<'a>(
         for (name, total) in &mut pool.counters {
             all.push((format!("pool {:?} {name}", pool.name), total));
         }
-        for backend in &mut pool.backends {
+        for backend in pool.backends.iter_mut().filter(|backend| !backend.removed) {
             let prefix = format!("backend {:?} {:?}", pool.name, backend.name);
             all.extend([
                 (format!("{prefix} opened"), &mut backend.opened),

@@ -11,7 +11,7 @@ use crate::mailbox::earliest;
 use crate::nic::Nic;
 use crate::query::{
     AfterReading, CONNECTIONS_PER_CHUNK, ConnectionsChunk, LatencySummary, ListCursor,
-    ListedConnection, Query, ServiceSummary, SessionSummary, ShardSummary, Summary,
+    ListedConnection, Query, RemovedSummary, ServiceSummary, SessionSummary, ShardSummary, Summary,
 };
 use crate::replica::shards::{Shards, Slot};
 use crate::replica::{Fault, apply_log};
@@ -32,6 +32,10 @@ impl<N: Nic> Group<N> {
                 }
                 Query::Backend(command, reply_to) => {
                     let accepted = self.replica.queue_command(command);
+                    let _gone = reply_to.try_send(accepted);
+                }
+                Query::RemovedBackend(command, reply_to) => {
+                    let accepted = self.replica.queue_for_removed(&command);
                     let _gone = reply_to.try_send(accepted);
                 }
                 Query::ClearStaleness(backend, reply_to) => {
@@ -182,9 +186,26 @@ fn shard_summary<F>(slot: &Slot<F>) -> ShardSummary {
         standbys: pool_indices()
             .map(|pool| (shard.standby_counts(pool), shard.staleness(pool).collect()))
             .collect(),
+        removed: removed_backends(shard),
         tls: *shard.tls_counts(),
         handshakes_in_progress: shard.handshakes_in_progress(),
     }
+}
+
+fn removed_backends(shard: &Shard) -> Vec<RemovedSummary> {
+    shard
+        .removed_backends()
+        .filter(|(removed, connections)| *connections > 0 || removed.is_direct)
+        .map(|(removed, connections)| RemovedSummary {
+            pool: removed.pool_name.into(),
+            config: removed.config.clone(),
+            connections,
+        })
+        .collect()
+}
+
+fn removed_name(shard: &Shard, indices: (u16, u16)) -> Option<String> {
+    Some(shard.removed_backend(indices)?.config.name.clone())
 }
 
 fn services<F>(slot: &Slot<F>) -> Vec<ServiceSummary> {
@@ -207,15 +228,20 @@ fn listed_connection(shard: &Shard, client: ConnectionInfo, lag_us: u64) -> List
         ..info
     };
 
+    let backend_index = shard.server_place(id);
+    let standby = shard.standby_of(id);
+    let standby_index = backend_index.map(|(pool, _)| pool).zip(standby);
     ListedConnection {
         client: adjust_for_lag(client),
         original_client: shard.client_behind(id),
         backend: shard.server_leg(id).map(adjust_for_lag),
-        backend_index: shard.server_place(id),
+        backend_index,
+        removed_backend: backend_index.and_then(|indices| removed_name(shard, indices)),
         coverage: shard.coverage(id),
         replay_cause: shard.replay_cause(id),
         protection: shard.protection(id),
-        standby: shard.standby_of(id),
+        standby,
+        removed_standby: standby_index.and_then(|indices| removed_name(shard, indices)),
         tls: shard.tls_details(id).cloned(),
     }
 }

@@ -5,6 +5,7 @@ use engine::shard::{ServerChange, ServerOrder};
 use crate::checks::Findings;
 use crate::io::Io;
 use crate::nic::Nic;
+use crate::query::RemovedCommand;
 
 use super::Replica;
 use super::backup_backends::reset_for;
@@ -33,7 +34,28 @@ impl<N: Nic> Replica<N> {
         accepted
     }
 
-    /// Converts health check results into commands while this node is active. `report` is called for each command to
+    /// Like [`queue_command`](Self::queue_command), for the shards that still have a removed backend.
+    pub fn queue_for_removed(&mut self, command: &RemovedCommand) -> bool {
+        // A reload discards the queued commands.
+        if !self.ownership.serves() || self.is_quiescing() || self.settings_due {
+            return false;
+        }
+
+        let mut all_queued = true;
+        for slot in &mut self.shards.slots {
+            for (removed, _) in slot.shard.removed_backends() {
+                if removed.pool_name == command.pool && *removed.config == command.config {
+                    let (pool, server) = removed.indices;
+                    let change = ServerChange::Weight(0);
+                    let resolved = ServerOrder { pool, server, change, ends: command.ends };
+                    all_queued &= slot.commands.try_push(resolved).is_ok();
+                }
+            }
+        }
+        all_queued
+    }
+
+    /// Converts health check results into commands while this node is active. `report` is called for each change in
     /// the first shard, which the main worker owns, with the index of the pool's check. Returns false if some commands
     /// could not be queued.
     pub fn apply_findings(
@@ -62,13 +84,21 @@ impl<N: Nic> Replica<N> {
                 for (backend, known) in (0..).zip(backends) {
                     // If a pool no longer has a health check, all its backends count as up.
                     let is_up = found.as_mut().map_or(Some(true), |found| found.next().flatten());
-                    let Some(is_up) = is_up.filter(|&is_up| is_up == known.down) else { continue };
-                    let change = if is_up { ServerChange::Up } else { ServerChange::Down };
+                    let Some(is_up) = is_up else { continue };
+                    let has_changed = is_up == known.down;
                     let ends = !is_up && check.is_some_and(|check| check.resets);
+                    // A backend that is added again starts as down, but with its old connections.
+                    let is_added_again = known.connections > 0 && known.opened == 0;
+                    let needs_reset = ends && is_added_again && known.addr.is_some();
+                    if !has_changed && !needs_reset {
+                        continue;
+                    }
+
+                    let change = if is_up { ServerChange::Up } else { ServerChange::Down };
                     let command = ServerOrder { pool, server: backend, change, ends };
                     if slot.commands.try_push(command).is_err() {
                         all_queued = false;
-                    } else if slot.index == 0 {
+                    } else if slot.index == 0 && has_changed {
                         report(&command, index, io);
                     }
                 }

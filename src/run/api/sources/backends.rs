@@ -2,7 +2,7 @@
 //! primary. The commands are idempotent.
 
 use std::{
-    sync::PoisonError,
+    sync::{Arc, PoisonError},
     thread,
     time::{Duration, Instant},
 };
@@ -13,9 +13,12 @@ use engine::settings::PoolSettings;
 use engine::shard::{ServerChange, ServerOrder, Staleness};
 use runner::PeerCommand;
 use tracing::{info, warn};
-use worker::{Query, query::Summary};
+use worker::{
+    Query,
+    query::{RemovedCommand, Summary},
+};
 
-use super::{QUERY_TIMEOUT, Sources, send_query};
+use super::{QUERY_TIMEOUT, Sources, removed, send_query};
 use crate::run::marks::Record;
 use config::Cluster;
 
@@ -31,9 +34,7 @@ impl Sources {
         command: BackendCommand,
     ) -> Result<BackendCommand, RequestError> {
         let _one_at_a_time = self.command_lock.lock().unwrap_or_else(PoisonError::into_inner);
-        let resolved = self.resolve(0, &command)?;
-        let command =
-            BackendCommand { weight: Some(resolved.weight), elsewhere: Vec::new(), ..command };
+        let command = self.validate(command)?;
 
         let unreached = self.deliver_with_retries(&command)?;
         if unreached.len() == self.groups() {
@@ -42,15 +43,8 @@ impl Sources {
             return Err(RequestError::Conflict(message.into()));
         }
 
-        let BackendCommand { pool, backend, reset, clear_stale, .. } = &command;
-        info!(
-            pool,
-            backend,
-            weight = resolved.weight,
-            reset,
-            clear_stale,
-            "backend command executed"
-        );
+        let BackendCommand { pool, backend, weight, reset, clear_stale, .. } = &command;
+        info!(pool, backend, weight, reset, clear_stale, "backend command executed");
 
         let members = self.members()?;
         let with_primary = |group: usize| UnreachedGroup {
@@ -59,6 +53,28 @@ impl Sources {
         };
         let elsewhere = unreached.into_iter().map(with_primary).collect();
         Ok(BackendCommand { elsewhere, ..command })
+    }
+
+    /// Returns an operator's command with its effective weight, and with `removed` set correctly.
+    fn validate(&self, command: BackendCommand) -> Result<BackendCommand, RequestError> {
+        let summaries = self.summaries()?;
+        let command = BackendCommand { elsewhere: Vec::new(), removed: false, ..command };
+
+        let was_removed = removed::matching(&summaries, &command).next().is_some();
+        match resolve(&self.active_config(&summaries).config.cluster, &command) {
+            Ok(resolved) => Ok(BackendCommand { weight: Some(resolved.weight), ..command }),
+            Err(message) if !was_removed || command.weight > Some(MAX_WEIGHT) => {
+                Err(RequestError::Conflict(message))
+            }
+            Err(_) if command.weight == Some(0) && !command.clear_stale => {
+                Ok(BackendCommand { removed: true, ..command })
+            }
+            Err(_) => Err(RequestError::Conflict(format!(
+                "cannot send new connections to {0}/{1}: a reload has removed it; add it to the \
+                 configuration again, or end its connections with 'holdfast backends disable {0}/{1}'",
+                command.pool, command.backend
+            ))),
+        }
     }
 
     /// Executes a command in each group, here or on the group's primary. Returns the groups that it
@@ -131,6 +147,49 @@ impl Sources {
 
     /// Executes a command locally. Returns false if this node is not the group's primary.
     fn execute(&self, group: usize, command: &BackendCommand) -> Result<bool, RequestError> {
+        if !command.removed && !self.execute_on_configured(group, command)? {
+            return Ok(false);
+        }
+        // A backend whose address has changed is both a configured and a removed one.
+        Ok(command.weight != Some(0) || self.execute_on_removed(group, command)?)
+    }
+
+    fn execute_on_removed(
+        &self,
+        group: usize,
+        command: &BackendCommand,
+    ) -> Result<bool, Unavailable> {
+        let mut targets = Vec::new();
+        for removed in removed::matching(&self.summaries_of(group)?, command) {
+            let target = Arc::new(RemovedCommand {
+                pool: removed.pool.clone(),
+                config: removed.config.clone(),
+                ends: command.reset,
+            });
+            if !targets.contains(&target) {
+                targets.push(target);
+            }
+        }
+
+        for target in &targets {
+            for worker in self.workers_of(group) {
+                if !send_query(worker, |reply| Query::RemovedBackend(Arc::clone(target), reply))? {
+                    return Ok(false);
+                }
+            }
+        }
+
+        self.wait_until(group, |summaries| {
+            !command.reset
+                || removed::matching(summaries, command).all(|removed| removed.connections == 0)
+        })
+    }
+
+    fn execute_on_configured(
+        &self,
+        group: usize,
+        command: &BackendCommand,
+    ) -> Result<bool, RequestError> {
         let resolved = self.resolve(group, command)?;
         let Resolved { pool, backend, weight } = resolved;
         // The other groups adopt the first group's change. Repeating it could remove a newer mark.
@@ -165,7 +224,6 @@ impl Sources {
         resolved: Resolved,
         staleness: Staleness,
     ) -> Result<bool, Unavailable> {
-        let deadline = Instant::now() + QUERY_TIMEOUT;
         let (pool, backend) = (usize::from(resolved.pool), usize::from(resolved.backend));
         let is_applied = |summary: &Summary| {
             let mut backends = summary.shards.iter().filter_map(|shard| {
@@ -173,12 +231,22 @@ impl Sources {
             });
             backends.all(|(counts, own)| counts.weight == resolved.weight && *own >= staleness)
         };
+        self.wait_until(group, |summaries| summaries.iter().all(is_applied))
+    }
+
+    /// Polls a group's workers until `is_done`. Returns false if this node is not the primary.
+    fn wait_until(
+        &self,
+        group: usize,
+        is_done: impl Fn(&[Summary]) -> bool,
+    ) -> Result<bool, Unavailable> {
+        let deadline = Instant::now() + QUERY_TIMEOUT;
         loop {
             let summaries = self.summaries_of(group)?;
             if !summaries.iter().all(|summary| summary.serving) {
                 return Ok(false);
             }
-            if summaries.iter().all(is_applied) {
+            if is_done(&summaries) {
                 return Ok(true);
             }
             if Instant::now() > deadline {
