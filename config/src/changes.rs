@@ -86,6 +86,7 @@ pub const KEYS: &[(&str, Effect, Differs)] = &[
     ("cluster.groups", Stop, by!(cluster.groups)),
     ("cluster.group_by", Stop, by!(cluster.group_by)),
     ("cluster.copies", Switchover, by!(cluster.copies)),
+    ("cluster.size", Reload, by!(cluster.size)),
     ("cluster.shards", Stop, by!(cluster.shards)),
     ("cluster.max_connections", Switchover, by!(cluster.max_connections)),
     ("cluster.buffer_mib", Switchover, by!(cluster.buffer_mib)),

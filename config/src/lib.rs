@@ -30,6 +30,7 @@ mod replay;
 mod routed;
 mod schema;
 mod services;
+mod size;
 mod source;
 mod standby;
 // A feature for this module would make the tests rebuild every dependent crate.
@@ -66,6 +67,7 @@ pub use parts::content_manifest;
 pub use profiles::Profiles;
 pub use register::{Fence, Raft, Register};
 pub use services::format_listeners;
+pub use size::Size;
 pub use source::Source;
 pub use tls::{ServiceTls, TlsFiles};
 pub use types::{Cidr, Encryption, MacAddress, Secret};
@@ -125,6 +127,9 @@ pub struct Cluster {
     /// Number of nodes that hold each group, or `None` for all nodes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub copies: Option<u8>,
+    /// The defaults that the other fields already include.
+    #[serde(skip)]
+    pub size: Size,
     /// Number of shards per group.
     pub shards: u16,
     pub max_connections: u32,

@@ -68,12 +68,15 @@ pub struct ClusterSection {
     pub group_by: Option<String>,
     /// Number of nodes that hold each group, including its primary; at least 2. Default: all.
     pub copies: Option<u8>,
-    /// Number of shards per group: at least one per core, and at most 4096 across all groups. Default: 4.
-    #[serde(default = "default::shards")]
-    pub shards: u16,
-    /// Maximum concurrent connections, 1 to 16000000. A relayed connection counts twice. Default: 20000.
-    #[serde(default = "default::max_connections")]
-    pub max_connections: u32,
+    /// [Set of defaults](sizing.md): `small`, or `large` for 100,000 clients. A change also changes `shards` and
+    /// `max_connections`, unless the file sets them. Default: `small`.
+    pub size: Option<String>,
+    /// Number of shards per group: at least one per core, and at most 4096 across all groups. Default: 4, or 16 if
+    /// `size` is `large`.
+    pub shards: Option<u16>,
+    /// Concurrent connections that the [tables are sized for](sizing.md#connections), 1 to 16000000. A relayed
+    /// connection counts twice. Default: 20000, or 150000 if `size` is `large`.
+    pub max_connections: Option<u32>,
     /// Total send and receive buffer memory, 1 to 1048576 MiB (32 KiB to 128 GiB per shard). Default: 256.
     #[serde(default = "default::buffer_mib")]
     pub buffer_mib: u32,
@@ -400,12 +403,6 @@ mod default {
     }
     pub(super) fn ingress() -> String {
         "switch".into()
-    }
-    pub(super) fn shards() -> u16 {
-        4
-    }
-    pub(super) fn max_connections() -> u32 {
-        20_000
     }
     pub(super) fn buffer_mib() -> u32 {
         256

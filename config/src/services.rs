@@ -165,23 +165,39 @@ pub fn format_listeners(service: &ServiceSettings) -> String {
     format!("{}{at}{}", ports.join(", "), vips.join(", "))
 }
 
+/// Returns whether a service normally forwards its clients instead of relaying them.
+pub fn forwards(section: &ServiceSection, pools: &PoolIndex<'_>) -> bool {
+    let pool = section.pool.as_ref().and_then(|name| pools.get(name));
+    let inspects_payload = !(section.routes.is_empty() && section.proxy_from.0.is_empty());
+    pool.is_some_and(|pool| pool.forwards()) && !inspects_payload
+}
+
 /// Checks the relay rules that span several sections. `connections` is the cluster's connection limit.
-pub fn relays(sections: &[ServiceSection], connections: u32, check: &mut Checker) {
+pub fn relays(
+    sections: &[ServiceSection],
+    pools: &PoolIndex<'_>,
+    connections: u32,
+    check: &mut Checker,
+) {
     let relays = || sections.iter().enumerate().filter(|(_, section)| section.kind == "relay");
-    let max_clients = connections / LEGS;
     let message = format!("{connections} is too few for a relay");
     let hint =
         "expected at least 2: a relay needs one connection to the client and one to the backend";
-    let is_enough = max_clients > 0 || relays().count() == 0;
+    let is_enough = connections >= LEGS || relays().count() == 0;
     check.require(is_enough, "cluster.max_connections", message, hint);
     for (index, section) in relays() {
+        let (legs, reason) = match forwards(section, pools) {
+            true => (1, ""),
+            false => (LEGS, ", since each client needs two connections"),
+        };
+        let max_clients = connections / legs;
         let clients = section.max_connections.unwrap_or(0);
         let message = format!(
             "a limit of {clients} clients exceeds what cluster.max_connections = {connections} allows"
         );
         let hint = format!(
-            "expected at most {max_clients}, or cluster.max_connections = {}, since each client needs two connections",
-            u64::from(clients) * u64::from(LEGS)
+            "expected at most {max_clients}, or cluster.max_connections = {}{reason}",
+            u64::from(clients) * u64::from(legs)
         );
         let key = format!("cluster.service[{index}].max_connections");
         check.require(clients <= max_clients || max_clients == 0, &key, message, &hint);

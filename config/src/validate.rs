@@ -22,7 +22,9 @@ use super::{
     schema::{
         ClusterSection, CommitSection, LogSection, NodeFile, NodeSection, PeerSection, TcpSection,
     },
-    services, tls,
+    services,
+    size::Size,
+    tls,
     types::{Cidr, Encryption, MacAddress, Secret},
 };
 
@@ -184,9 +186,10 @@ fn cluster(
     let heartbeat_ms = heartbeat_ms(section, detection_timeout_ms, &profiles.lan, check);
 
     let (groups, group_by, copies) = groups::keys(section, vips.as_deref(), peers, check);
-    let shards = check.range("cluster.shards", section.shards, 1, 4096);
-    let max_connections =
-        check.range("cluster.max_connections", section.max_connections, 1, 16_000_000);
+    let size = Size::parse(section.size.as_deref(), check);
+    let shards = check.range("cluster.shards", section.shards.unwrap_or(size.shards()), 1, 4096);
+    let max_connections = section.max_connections.unwrap_or(size.max_connections());
+    let max_connections = check.range("cluster.max_connections", max_connections, 1, 16_000_000);
     let buffer_mib = check.range("cluster.buffer_mib", section.buffer_mib, 1, 1 << 20);
     memory(buffer_mib, shards * u16::from(groups), check);
 
@@ -198,7 +201,7 @@ fn cluster(
 
     let rule = commit.map_or(Rule::Swmu, |commit| commit.rule);
     let is_partial = groups > 1 && copies.is_some_and(|copies| usize::from(copies) <= peers);
-    let context = ServiceContext { vips: vips.as_deref(), rule, max_connections, is_partial };
+    let context = ServiceContext { vips: vips.as_deref(), rule, size, max_connections, is_partial };
     let Services { pools, checks, services, roots } = read_services(section, &context, base, check);
     let tls = tls::services(&section.services, check);
 
@@ -215,6 +218,7 @@ fn cluster(
         groups,
         group_by,
         copies,
+        size,
         shards,
         max_connections,
         buffer_mib,
@@ -270,6 +274,7 @@ struct ServiceContext<'a> {
     /// `None` if `cluster.vip` is invalid.
     vips: Option<&'a [Cidr]>,
     rule: Rule,
+    size: Size,
     max_connections: u32,
     /// Whether some nodes do not hold every group.
     is_partial: bool,
@@ -290,15 +295,23 @@ fn read_services(
     base: &Path,
     check: &mut Checker,
 ) -> Services {
-    let ServiceContext { vips, rule, max_connections, is_partial } = *context;
+    let ServiceContext { vips, rule, size, max_connections, is_partial } = *context;
 
     let pools = pools::pools(&section.pools, vips, check);
     super::standby::check_copies(&pools, is_partial, check);
     let checks = checks::checks(&section.pools, &pools, base, check);
 
-    let known = (vips, &pools::PoolIndex::new(&pools));
-    let (services, roots) = services::services(&section.services, known, rule, base, check);
-    services::relays(&section.services, max_connections, check);
+    let pool_index = pools::PoolIndex::new(&pools);
+    let known = (vips, &pool_index);
+    let (mut services, roots) = services::services(&section.services, known, rule, base, check);
+    services::relays(&section.services, &pool_index, max_connections, check);
+
+    // The lists differ only if a service is invalid, in which case the file is rejected.
+    for (service, section) in services.iter_mut().zip(&section.services) {
+        if services::forwards(section, &pool_index) {
+            size.allow_storms(service, section, max_connections);
+        }
+    }
     let services = direct::without_cookies(services, &section.services, &pools, check);
 
     Services { pools, checks, services, roots }

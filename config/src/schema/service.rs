@@ -52,10 +52,11 @@ pub struct ServiceSection {
     pub send_buffer_kib: Option<u32>,
     /// Maximum receive window, 4 (16 for `http`) to 1048576 KiB. Default: 1024.
     pub recv_buffer_kib: Option<u32>,
-    /// Maximum half-open connections, 1 to 16777216. When the backlog is full, the oldest is evicted. Default: 4096.
+    /// Maximum half-open connections, 1 to 16777216. When the backlog is full, the oldest is evicted. Default: 4096,
+    /// or [up to 100000](sizing.md#reconnect-storms) for forwarding if `cluster.size` is `large`.
     pub backlog: Option<u32>,
     /// Number of half-open connections at which SYN cookies are enabled, from 0 (always) to `backlog` (never). Default:
-    /// a quarter of `backlog`, at most 1024.
+    /// a quarter of `backlog`; at most 1024, except for forwarding if `cluster.size` is `large`.
     pub syn_cookies_above: Option<u32>,
     /// Maximum concurrent connections, excluding TIME-WAIT, 1 to 16777216. Default: unlimited.
     pub max_connections: Option<u32>,
