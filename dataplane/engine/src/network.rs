@@ -1,6 +1,8 @@
 //! IP networks in CIDR notation.
 
+use std::cmp::Reverse;
 use std::fmt;
+use std::ops::RangeInclusive;
 use std::str::FromStr;
 
 use crate::addr::{Addr, serde_as_text};
@@ -27,9 +29,47 @@ impl Network {
 
     #[must_use]
     pub fn contains(&self, addr: Addr) -> bool {
-        let number = |addr: Addr| u128::from_be_bytes(addr.octets());
         let differing = number(self.first) ^ number(addr);
         differing.leading_zeros() >= self.bits.into() && self.first.is_same_version(&addr)
+    }
+
+    fn range(&self) -> RangeInclusive<u128> {
+        let host_mask = u128::MAX.checked_shr(self.bits.into()).unwrap_or(0);
+        number(self.first) & !host_mask..=number(self.first) | host_mask
+    }
+}
+
+fn number(addr: Addr) -> u128 {
+    u128::from_be_bytes(addr.octets())
+}
+
+/// A union of networks, as sorted and disjoint ranges. The IP versions are kept apart, because
+/// `::/0` spans the IPv4-mapped addresses but must not match them.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct NetworkSet {
+    ipv4: Box<[RangeInclusive<u128>]>,
+    ipv6: Box<[RangeInclusive<u128>]>,
+}
+
+impl NetworkSet {
+    pub fn new(networks: &[Network]) -> NetworkSet {
+        let ranges = |is_ipv4: bool| {
+            let networks = networks.iter().filter(|network| network.first.is_ipv4() == is_ipv4);
+            let mut ranges: Vec<_> = networks.map(Network::range).collect();
+            // Two networks overlap only if one contains the other.
+            ranges.sort_unstable_by_key(|range| (*range.start(), Reverse(*range.end())));
+            ranges.dedup_by(|later, earlier| later.end() <= earlier.end());
+            ranges.into_boxed_slice()
+        };
+        NetworkSet { ipv4: ranges(true), ipv6: ranges(false) }
+    }
+
+    #[inline]
+    pub fn contains(&self, addr: Addr) -> bool {
+        let ranges = if addr.is_ipv4() { &self.ipv4 } else { &self.ipv6 };
+        let addr = number(addr);
+        let candidate = ranges.partition_point(|range| *range.end() < addr);
+        ranges.get(candidate).is_some_and(|range| range.contains(&addr))
     }
 }
 

@@ -189,7 +189,7 @@ mod tests {
         // The service uses the first pool.
         let settings = |pools: &[(&str, u8)]| {
             let backend = |n| Endpoint::new(Addr::from_ipv4_octets([10, 0, 0, n]), 80);
-            Settings(crate::settings::SettingsBuilder {
+            Settings::new(crate::settings::SettingsBuilder {
                 services: vec![ServiceSettings::new("web", 80, ServiceKind::Relay { pool: 0 })],
                 pools: pools
                     .iter()

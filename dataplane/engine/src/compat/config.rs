@@ -64,7 +64,7 @@ impl From<SettingsBuilder> for Config {
 impl Config {
     /// Converts without validation.
     pub(crate) fn to_settings(&self) -> Settings {
-        Settings(self.clone().into())
+        Settings::new(self.clone().into())
     }
 
     /// # Errors

@@ -27,8 +27,7 @@ impl Connections<'_> {
         client: Addr,
         refusal: Option<Refusal>,
     ) -> Result<(), Rejected> {
-        let clients = &self.config.services[usize::from(service)].clients;
-        if !clients.may_come(client) && !clients.is_proxy(client) {
+        if !self.config.accepts(service.into(), client) {
             return Err(Rejected);
         }
         let Some(refusal) = refusal.or_else(|| {

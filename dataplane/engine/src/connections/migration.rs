@@ -33,7 +33,7 @@ impl Connections<'_> {
             let is_verified = tcb.has(TcbFlags::TLS) && service.name == own.name;
             matches!(service.kind, ServiceKind::Http { .. })
                 && service.commit == own.commit
-                && service.clients.may_come(tcb.flow.remote.addr)
+                && self.config.allows_client(usize::from(*index), tcb.flow.remote.addr)
                 && (is_verified || service.tls.is_none())
         };
 

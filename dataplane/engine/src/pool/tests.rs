@@ -14,7 +14,7 @@ fn pool(weights: &[u16]) -> PoolSettings {
 
 fn new(config: &PoolSettings) -> Pool {
     let all = SettingsBuilder { pools: vec![config.clone()], ..SettingsBuilder::default() };
-    Pool::all_of(&Settings(all.clone()), 0).remove(0)
+    Pool::all_of(&Settings::new(all.clone()), 0).remove(0)
 }
 
 /// Returns the backends selected for `clients` clients with distinct addresses.
@@ -112,7 +112,7 @@ fn backend_limit_is_split_across_shards_and_enforced() {
     let all =
         SettingsBuilder { pools: vec![config.clone()], shards: 3, ..SettingsBuilder::default() };
     let connections_in_shard = |shard| {
-        let mut pool = Pool::all_of(&Settings(all.clone()), shard).remove(0);
+        let mut pool = Pool::all_of(&Settings::new(all.clone()), shard).remove(0);
         for _ in 0..10 {
             let backend = choices(&mut pool, &config, 1, 0)[0];
             pool.backend(backend).unwrap().connections += 1;

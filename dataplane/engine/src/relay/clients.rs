@@ -105,10 +105,11 @@ impl RelayClients {
         slots: &mut Slots,
         mut context: Context<'_>,
         client: u32,
-        clients: &Clients,
+        service: usize,
     ) -> ProxyStatus {
+        let config = context.config;
         let Some((tcb, relay)) = slots.leg(client).filter(|(tcb, _)| {
-            clients.is_proxy(tcb.flow.remote.addr) && !self.proxied.contains_key(&client)
+            config.is_proxy(service, tcb.flow.remote.addr) && !self.proxied.contains_key(&client)
         }) else {
             return ProxyStatus::Done;
         };
@@ -124,7 +125,7 @@ impl RelayClients {
             Told::Partial if !is_final => return ProxyStatus::Wait,
             Told::Partial | Told::Other => return ProxyStatus::Invalid,
         };
-        if proxied != flow && !clients.may_come(proxied.remote.addr) {
+        if proxied != flow && !config.allows_client(service, proxied.remote.addr) {
             return ProxyStatus::Invalid;
         }
         self.proxied.insert(client, proxied);

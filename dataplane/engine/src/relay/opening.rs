@@ -262,7 +262,9 @@ impl RelayContext<'_> {
         }
 
         let remote = tcb.flow.remote.addr;
-        let service = self.routing_service(client).map(|service| &config.services[service]);
+        let index = self.routing_service(client);
+        let is_proxy = index.is_some_and(|index| config.is_proxy(index, remote));
+        let service = index.map(|index| &config.services[index]);
         let Some(ServiceSettings { kind: ServiceKind::Relay { pool }, clients, .. }) = service
         else {
             self.reject_unrouted(client, Why::NoRoute);
@@ -270,7 +272,7 @@ impl RelayContext<'_> {
         };
 
         let default_pool = *pool;
-        let awaits_header = clients.is_proxy(remote) && self.shared.tls.details(client).is_none();
+        let awaits_header = is_proxy && self.shared.tls.details(client).is_none();
         let header = if awaits_header { self.read_proxy_header(client) } else { ProxyStatus::Done };
         let routing = match header {
             ProxyStatus::Invalid | ProxyStatus::OverLimit => return None,
@@ -313,9 +315,8 @@ impl RelayContext<'_> {
     /// client exceeds a limit.
     pub fn read_proxy_header(&mut self, id: u32) -> ProxyStatus {
         let Some(service) = self.routing_service(id) else { return ProxyStatus::Done };
-        let clients = &self.config.services[service].clients;
         let is_new = self.clients.proxied(id).is_none();
-        let status = self.clients.read_proxy_header(self.slots, context!(self), id, clients);
+        let status = self.clients.read_proxy_header(self.slots, context!(self), id, service);
         if status == ProxyStatus::Invalid {
             self.reject_unrouted(id, Why::ProxyRefused);
         } else if is_new && !self.admit_proxied(id) {

@@ -10,6 +10,7 @@
 //! assert_eq!(settings.service_on(7), Some(0));
 //! ```
 
+mod access;
 pub mod bounds;
 mod clients;
 mod limits;
@@ -38,13 +39,28 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::addr::Addr;
+use access::AccessIndex;
 use bounds::{Bounds, between};
 
 /// Everything needed to build a shard, except for its content. The values have been validated, and can only be read.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Settings(pub(crate) SettingsBuilder);
+pub struct Settings(pub(crate) SettingsBuilder, Arc<[AccessIndex]>);
 
 impl Settings {
+    /// Indexes the values without validating them. Afterward, the clients of these services must not change.
+    pub(crate) fn new(values: SettingsBuilder) -> Settings {
+        let access =
+            values.services.iter().map(|service| AccessIndex::new(&service.clients)).collect();
+        Settings(values, access)
+    }
+
+    /// Replaces the configured services and pools, and keeps the retired ones that follow them.
+    pub(crate) fn overwrite(&mut self, Settings(new, access): Settings) {
+        self.0.services.splice(..new.services.len(), new.services);
+        self.0.pools.splice(..new.pools.len(), new.pools);
+        self.1 = access;
+    }
+
     /// Returns the defaults, which have no services.
     #[must_use]
     pub fn builder() -> SettingsBuilder {
@@ -255,7 +271,7 @@ impl SettingsBuilder {
     /// Fails at the first value that is out of range, port that is used twice, or pair of features that conflict.
     pub fn build(self) -> Result<Arc<Settings>, SettingsError> {
         self.validate()?;
-        self.conflict().map_or_else(|| Ok(Arc::new(Settings(self))), Err)
+        self.conflict().map_or_else(|| Ok(Arc::new(Settings::new(self))), Err)
     }
 
     fn conflict(&self) -> Option<SettingsError> {

@@ -222,11 +222,16 @@ impl SettingsBuilder {
     /// whose first bytes must be inspected are relayed instead.
     #[must_use]
     pub fn forwards_to(&self, service: u16, client: Addr) -> Option<u16> {
+        let pool = self.forwarding_pool(service)?;
+        (!self.services[usize::from(service)].clients.is_proxy(client)).then_some(pool)
+    }
+
+    /// Returns the pool to which a service forwards all clients except proxies.
+    pub(super) fn forwarding_pool(&self, service: u16) -> Option<u16> {
         let service = self.services.get(usize::from(service))?;
         let ServiceKind::Relay { pool } = service.kind else { return None };
-        let forwards = self.pools[usize::from(pool)].forwards()
-            && service.clients.routes.is_empty()
-            && !service.clients.is_proxy(client);
+        let forwards =
+            self.pools[usize::from(pool)].forwards() && service.clients.routes.is_empty();
         forwards.then_some(pool)
     }
 

@@ -78,7 +78,7 @@ impl Shard {
     /// Like [`save`](Self::save), but the snapshot can be restored with any settings for which there is no
     /// [`misfit`](Self::misfit). The restored shard [awaits its settings](Self::awaits_settings).
     pub fn save_portable(&self, out: &mut Vec<u8>) {
-        let Settings(config) = self.files.without_retired(&self.config);
+        let config = self.files.without_retired(&self.config).0;
         let pools = config.pools.iter().map(StoredPool::from).collect();
         let definitions: Definitions = (config.services, pools, config.sources);
         let header = &mut Writer::new(out);

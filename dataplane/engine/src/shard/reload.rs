@@ -181,10 +181,8 @@ impl Shard {
     }
 
     /// Replaces the configured services and pools in place, without retiring any.
-    pub(crate) fn overwrite_settings(&mut self, Settings(new): Settings) {
-        let Settings(own) = Arc::make_mut(&mut self.config);
-        own.services.splice(..new.services.len(), new.services);
-        own.pools.splice(..new.pools.len(), new.pools);
+    pub(crate) fn overwrite_settings(&mut self, new: Settings) {
+        Arc::make_mut(&mut self.config).overwrite(new);
         self.reserve();
     }
 

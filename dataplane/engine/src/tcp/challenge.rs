@@ -92,7 +92,7 @@ mod tests {
 
     #[test]
     fn limit_varies_by_second_and_by_key() {
-        let mut config = Settings(Settings::builder().with(|it| it.isn_key = [1; 16]));
+        let mut config = Settings::new(Settings::builder().with(|it| it.isn_key = [1; 16]));
         config.0.tcp.challenge_acks_per_second = 1000;
         let sent: Vec<u32> = (0..50).map(|second| acks_sent_in_second(second, &config)).collect();
         assert!(sent.iter().all(|sent| (500..1500).contains(sent)), "{sent:?}");
