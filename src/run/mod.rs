@@ -340,7 +340,7 @@ fn start(
         .context("cannot start the DNS resolver thread")?;
     let register = core.register_task.as_ref().map(RegisterThread::handle);
     let nic_status = nics::NicStatus::default();
-    let nics = nics::start(config, ports, dataplane.control.clone(), nic_status.clone())
+    let nics = nics::start(config, ports, dataplane.control.clone(), nic_status.clone(), built.frame_loss)
         .context("cannot start the NIC monitoring thread")?;
 
     // The following threads reach the poll loops through `sources`.

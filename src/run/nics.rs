@@ -18,7 +18,7 @@ use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, bounded};
 use dpdk::{Port, PortError, Stats};
 use runner::Request;
 use tracing::{info, warn};
-use worker::WakingSender;
+use worker::{FrameLoss, WakingSender};
 
 use super::ports::Ports;
 use config::NodeConfig;
@@ -29,6 +29,8 @@ const KERNEL_INTERFACE_DRIVERS: [&str; 2] = [hw_profiles::PACKET_SOCKET, "net_af
 const NAMES: [&str; 3] = ["lan", "link", "link2"];
 /// Interval between full polls of all ports, including their counters.
 const FULL_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval at which the LAN's drops are read. They must be known before a health check times out.
+const LOSS_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A handle to the monitoring thread, which owns the ports.
 #[derive(Debug)]
@@ -53,6 +55,7 @@ pub fn start(
     ports: Ports,
     control: WakingSender<Request>,
     latest: NicStatus,
+    frame_loss: FrameLoss,
 ) -> io::Result<NicMonitor> {
     let devices = [&config.node.lan.device].into_iter();
     let devices = devices.chain(config.node.links.iter().map(|link| &link.device));
@@ -65,12 +68,12 @@ pub fn start(
     let interval = interval.clamp(Duration::from_millis(10), Duration::from_millis(100));
     // In host mode, the agent watches the carrier.
     let (interval, control) = if config.node.host.is_some() {
-        (FULL_POLL_INTERVAL, None)
+        (LOSS_POLL_INTERVAL, None)
     } else {
         (interval, Some(control))
     };
     let (stop, stopped) = bounded(0);
-    let watch = move || watch(&mut nics, interval, &stopped, control.as_ref(), &latest);
+    let watch = move || watch(&mut nics, interval, &stopped, control.as_ref(), &latest, frame_loss);
     let thread = thread::Builder::new().name("nics".into()).spawn(watch)?;
     Ok(NicMonitor { stop, thread })
 }
@@ -89,17 +92,26 @@ fn watch(
     stopped: &Receiver<()>,
     control: Option<&WakingSender<Request>>,
     latest: &NicStatus,
+    mut frame_loss: FrameLoss,
 ) {
     let mut reported = ReportedCarrier::default();
     let mut next_full_poll = Instant::now();
+    let mut next_loss_poll = Instant::now();
     loop {
         let is_full_poll = Instant::now() >= next_full_poll;
         if is_full_poll {
             next_full_poll = Instant::now() + FULL_POLL_INTERVAL;
             nics.iter_mut().for_each(Nic::read);
-        } else {
+        } else if control.is_some() {
             nics.iter_mut().take(1).for_each(Nic::read_link);
         }
+        if Instant::now() >= next_loss_poll {
+            next_loss_poll = Instant::now() + LOSS_POLL_INTERVAL;
+            if let Some(dropped) = nics.first().and_then(Nic::dropped_frames) {
+                frame_loss.observe(dropped);
+            }
+        }
+
         let carrier = nics.first().is_some_and(|lan| lan.status.carrier);
         let changed = reported.has_changed(carrier);
         // If the queue is full, the change is sent again on the next poll.
@@ -150,6 +162,8 @@ struct Nic {
     /// The kernel interface behind the port, if any, and its state at startup.
     interface: Option<(Interface, InterfaceState)>,
     status: PortStatus,
+    /// The frames that the kernel interface had missed at the last full poll.
+    kernel_missed: u64,
     carrier_check: CarrierCheck,
     /// Whether a read has failed. Only the first failure is logged.
     failed: bool,
@@ -199,7 +213,14 @@ impl Nic {
         // Assume that there is a carrier until the first poll.
         let (name, device, carrier) = (name.to_owned(), device.to_owned(), true);
         let status = PortStatus { name, device, carrier, ..PortStatus::default() };
-        Nic { port, interface, status, carrier_check: CarrierCheck::default(), failed: false }
+        Nic {
+            port,
+            interface,
+            status,
+            kernel_missed: 0,
+            carrier_check: CarrierCheck::default(),
+            failed: false,
+        }
     }
 
     /// Reads the carrier state and link speed.
@@ -238,6 +259,12 @@ impl Nic {
         self.log_first_error(read.map_err(|error| error.to_string()));
     }
 
+    /// Returns the number of received frames for which there was no room.
+    fn dropped_frames(&self) -> Option<u64> {
+        let stats = self.port.stats().ok()?;
+        Some(stats.rx_missed + stats.rx_no_mbuf + self.kernel_missed)
+    }
+
     fn read_counters(&mut self) -> Result<(), PortError> {
         let stats = self.port.stats()?;
         let counters = self.port.xstats()?;
@@ -254,7 +281,8 @@ impl Nic {
             && let Ok(now) = interface.read()
         {
             status.speed_mbit = interface.speed_mbit(&now);
-            status.missed += now.rx_missed.saturating_sub(at_start.rx_missed);
+            self.kernel_missed = now.rx_missed.saturating_sub(at_start.rx_missed);
+            status.missed += self.kernel_missed;
             status.receive_errors += now.rx_errors.saturating_sub(at_start.rx_errors);
             status.send_errors += now.tx_errors.saturating_sub(at_start.tx_errors);
         }

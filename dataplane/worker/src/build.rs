@@ -30,6 +30,7 @@ use crate::io::{Io, Limits, Ports};
 use crate::latency::Recorder;
 use crate::layout::Layout;
 use crate::mailbox::Mailbox;
+use crate::monitor::loss::FrameLoss;
 use crate::monitor::unserved::Unserved;
 use crate::nic::Nic;
 use crate::query::{self, Query};
@@ -59,6 +60,8 @@ pub struct Workers<N: Nic, S: ControlPlane> {
     pub events: Receiver<Stamped>,
     /// Records of closed connections, for services that have connection logging enabled.
     pub ends: Receiver<ConnectionEnd>,
+    /// The caller reports the frames that the LAN's NIC drops, which the workers cannot see.
+    pub frame_loss: FrameLoss,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -141,6 +144,7 @@ pub fn build_on<N: Nic, S: ControlPlane>(
     let lan_capacity = configs.len() * first.gate_packets(&node) + node.queue_frames;
     let port_builder = PortBuilder { node: &node, layout, vips, queues, lan_capacity };
 
+    let frame_loss = FrameLoss::default();
     let mut parts = Vec::with_capacity(shares.len());
     for ((index, share), rings) in (0..workers).zip(shares).zip(Rings::mesh(workers.into())) {
         let _on_core = cores.get(usize::from(index)).and_then(|core| OnCore::enter(*core));
@@ -159,6 +163,7 @@ pub fn build_on<N: Nic, S: ControlPlane>(
             limits: Limits::default(),
             held: HeldSegments::new(),
             counters: Counters::default(),
+            frame_loss: frame_loss.clone(),
             recorder: Recorder::new(layout.groups),
             events: Events::new(index, event_sender.clone(), end_sender.clone()),
         };
@@ -179,7 +184,7 @@ pub fn build_on<N: Nic, S: ControlPlane>(
         runners.push(runner);
     }
 
-    Ok(Workers { workers, handshakes: runners, queries, events, ends })
+    Ok(Workers { workers, handshakes: runners, queries, events, ends, frame_loss })
 }
 
 /// For each port, the number of workers that have NIC queues on it.

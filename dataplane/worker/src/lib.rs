@@ -48,6 +48,7 @@ pub use io::conflict::ConflictingHost;
 pub use io::frames;
 pub use io::port::LINK_HASH_MODULUS;
 pub use layout::{Layout, PORTS_PER_GROUP, Split};
+pub use monitor::loss::FrameLoss;
 #[cfg(feature = "dpdk")]
 pub use nic::dpdk::DpdkNic;
 pub use nic::memory::{MemoryNic, Wire};

@@ -7,6 +7,9 @@ use super::fault::Fault;
 const BRIEF_STREAK: u8 = 2;
 /// The number of equal results after which a backend no longer counts as erratic.
 const STEADY_STREAK: u8 = 10;
+/// How long timeouts are attributed to this node's own frame loss. After that, they count again, so
+/// that a permanently overloaded node still detects a dead backend.
+const MAX_EXCUSED_US: u64 = 10_000_000;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Health {
@@ -28,12 +31,17 @@ pub(super) struct Health {
     has_changed: bool,
     /// The result has recently changed back and forth, so the nodes may disagree by chance.
     is_erratic: bool,
+    /// The time of the first timeout that was excused since a check last passed.
+    excused_since_us: Option<u64>,
 }
 
 impl Health {
     /// Records a check result. The first sets the state immediately; later changes are subject to `rise` and `fall`.
     pub fn record(&mut self, now_us: u64, result: Result<(), Fault>, check: &PoolCheck) {
         let passed = result.is_ok();
+        if passed {
+            self.excused_since_us = None;
+        }
         self.fault = result.err().or(self.fault);
         if std::mem::replace(&mut self.last_passed, passed) != passed || self.streak == 0 {
             self.is_erratic |= self.has_changed && self.streak <= BRIEF_STREAK;
@@ -49,6 +57,11 @@ impl Health {
         if self.is_up.is_none_or(|is_up| is_decisive && is_up != passed) {
             (self.is_up, self.since_us) = (Some(passed), now_us);
         }
+    }
+
+    /// Returns whether to ignore a check that has timed out while this node was losing frames.
+    pub fn excuse_timeout(&mut self, now_us: u64) -> bool {
+        now_us < *self.excused_since_us.get_or_insert(now_us) + MAX_EXCUSED_US
     }
 
     /// Returns the last result if it has lasted for so long that every other node must have seen it too. The comparison

@@ -58,6 +58,7 @@ pub(crate) struct Prober {
     /// When to poll `tls_jobs` next, or `u64::MAX` while no session is pending.
     tls_poll_us: u64,
     commands: CommandJobs,
+    loss_reports: u64,
 }
 
 /// The check state of one backend.
@@ -95,6 +96,8 @@ struct Running {
     has_result: bool,
     /// Number of bytes received and discarded after the result was recorded.
     discarded: usize,
+    /// The prober's `loss_reports` when the check began.
+    loss_reports: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -131,6 +134,7 @@ impl Prober {
             tls_jobs: TlsJobs::new(targets.len()),
             tls_poll_us: u64::MAX,
             commands: CommandJobs::new(targets.len()),
+            loss_reports: 0,
             targets: targets.into(),
             own: own.into_iter().collect(),
             next_port: (seed % u64::from(PORTS)) as u16,
@@ -194,6 +198,11 @@ impl Prober {
                 (target.due_us, self.due_us) = (now_us, now_us);
             }
         }
+    }
+
+    /// Sets the number of times that this node has [lost frames](crate::FrameLoss).
+    pub fn set_loss_reports(&mut self, reports: u64) {
+        self.loss_reports = reports;
     }
 
     /// Processes received segments and sends any that are due.
@@ -435,6 +444,7 @@ impl Prober {
                 message_index: 0,
                 has_result: false,
                 discarded: 0,
+                loss_reports: self.loss_reports,
             });
             return;
         }
@@ -459,7 +469,12 @@ impl Prober {
                 stream.abort();
             }
         }
-        if !running.has_result {
+        if running.has_result {
+            return;
+        }
+
+        let has_lost_frames = running.loss_reports != self.loss_reports;
+        if !(has_lost_frames && target.health.excuse_timeout(now_us)) {
             let is_empty = excerpt == Excerpt::default();
             let fault = if is_empty { Fault::NoResponse } else { Fault::Unexpected(excerpt) };
             self.record_result(now_us, index, Err(fault));

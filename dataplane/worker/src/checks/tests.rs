@@ -656,3 +656,38 @@ fn fast_interval_applies_only_while_the_state_is_changing() {
     world.run_for(1_000_000);
     assert_eq!((world.status().0, world.accepted), (Some(false), 4));
 }
+
+#[test]
+fn timeouts_during_own_frame_loss_count_only_after_ten_seconds() {
+    let mut world = World::new(check(CheckKind::Connect), PORT, Script::default());
+    let overload = |world: &mut World, seconds: u64| {
+        for _ in 0..10 * seconds {
+            world.prober.set_loss_reports(world.now_us);
+            world.run_for(100_000);
+        }
+    };
+
+    // A check that passes renews the allowance.
+    for _ in 0..2 {
+        world.script.is_dead = false;
+        overload(&mut world, 5);
+        let outcomes = world.prober.settled_outcomes(world.now_us);
+        world.script.is_dead = true;
+        overload(&mut world, 9);
+        assert_eq!(world.status(), (Some(true), None));
+        assert_eq!(world.prober.settled_outcomes(world.now_us), outcomes);
+    }
+
+    overload(&mut world, 5);
+    assert_eq!(world.status(), (Some(false), Some(Fault::NoResponse)));
+}
+
+#[test]
+fn earlier_frame_loss_does_not_delay_detection() {
+    let mut world = World::new(check(CheckKind::Connect), PORT, Script::default());
+    world.run_for(900_000);
+    world.prober.set_loss_reports(1);
+    world.script.is_dead = true;
+    world.run_for(3_000_000);
+    assert_eq!(world.status(), (Some(false), Some(Fault::NoResponse)));
+}

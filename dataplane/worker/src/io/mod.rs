@@ -29,6 +29,7 @@ use crate::config::WorkerConfig;
 use crate::counters::Counters;
 use crate::events::Events;
 use crate::latency::Recorder;
+use crate::monitor::loss::FrameLoss;
 use crate::nic::Nic;
 use crate::query::PeerAddresses;
 use crate::replica::HeldSegments;
@@ -71,6 +72,7 @@ pub(crate) struct Io<N: Nic> {
     pub limits: Limits,
     pub held: HeldSegments<N::Frame>,
     pub counters: Counters,
+    pub frame_loss: FrameLoss,
     pub recorder: Recorder,
     pub events: Events,
 }

@@ -3,6 +3,7 @@
 //! results as commands to its shards ([`Monitor::sync_shards`]).
 
 mod egress;
+pub(crate) mod loss;
 pub(crate) mod unserved;
 mod watch;
 
@@ -120,7 +121,10 @@ impl<F: Frame> Monitor<F> {
             return io.hand_off(MAIN_WORKER, Path::Lan, frame);
         };
         frame.truncate(packet.end);
-        io.counters.drop_back_pressure += u64::from(checker.received.try_push(frame).is_err());
+        if checker.received.try_push(frame).is_err() {
+            io.counters.drop_back_pressure += 1;
+            io.frame_loss.report();
+        }
     }
 
     /// Processes received segments and starts the checks that are due. Does nothing except on the main worker.
@@ -130,6 +134,8 @@ impl<F: Frame> Monitor<F> {
             received.clear();
             return prober.pause(now_us);
         }
+        prober.set_loss_reports(io.frame_loss.reports());
+
         let Io { ports, counters, .. } = io;
         let mut egress = CheckEgress { now_us, lan: &mut ports.lan, counters };
         let packets = received.iter().filter_map(|frame| frame.bytes().get(ethernet::HEADER_LEN..));
