@@ -37,6 +37,12 @@ impl Cluster {
         self.services.iter().any(|service| service.commit == engine::settings::CommitRule::Majority)
     }
 
+    /// Returns the number of connections that fit into the tables of all shards.
+    pub fn connection_capacity(&self) -> u64 {
+        let shards = u32::from(self.shards) * u32::from(self.groups);
+        u64::from(shard_connections(self.max_connections, shards)) * u64::from(shards)
+    }
+
     /// Returns the configuration of a group's shards. It depends only on `[cluster]`, so it is identical on all nodes.
     pub fn engine(&self, group: u8) -> SettingsBuilder {
         let shards = u32::from(self.shards) * u32::from(self.groups);

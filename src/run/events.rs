@@ -11,7 +11,14 @@ use engine::settings::PoolSettings;
 use replication::{GateMode, Role};
 use worker::{Event, events::Origin};
 
-use super::api::EventLog;
+use super::{api::EventLog, limits};
+
+/// The services and pools to which events refer by index.
+#[derive(Clone, Debug, Default)]
+pub struct Names {
+    pub services: Vec<String>,
+    pub pools: Vec<PoolSettings>,
+}
 
 /// Logs with a severity that is known only at run time.
 macro_rules! log_at {
@@ -25,26 +32,26 @@ macro_rules! log_at {
 }
 
 /// Starts the thread, which exits when both channels close. Events are stored in `history` for `holdfast events`.
-/// `claims` receives changes of VIP ownership. `pools` maps a settings number to its pools.
+/// `claims` receives changes of VIP ownership. `names` looks up a settings number.
 pub fn start(
     groups: u8,
     member: Receiver<runner::Stamped>,
     workers: Receiver<worker::events::Stamped>,
     history: Arc<EventLog>,
     claims: Option<Sender<bool>>,
-    pools: impl Fn(u64) -> Vec<PoolSettings> + Send + 'static,
+    names: impl Fn(u64) -> Names + Send + 'static,
 ) -> std::io::Result<JoinHandle<()>> {
     let log = move || {
-        // Events refer to pools by index, and each group changes its settings at its own time.
-        let mut pools_by_group = vec![pools(0); groups.into()];
+        // Each group changes its settings at its own time.
+        let mut names_by_group = vec![names(0); groups.into()];
         let mut log_worker_event = |(origin, at_us, event): worker::events::Stamped| {
-            let group_pools = &mut pools_by_group[usize::from(origin.group.unwrap_or(0))];
+            let group_names = &mut names_by_group[usize::from(origin.group.unwrap_or(0))];
             if let Event::Directive(directive) = &event {
-                *group_pools = pools(directive.settings);
+                *group_names = names(directive.settings);
             }
 
             let group = origin.group.filter(|_| groups > 1);
-            worker_event(Origin { group, ..origin }, at_us, event, group_pools, &history);
+            worker_event(Origin { group, ..origin }, at_us, event, group_names, &history);
             if let Some(claims) = &claims
                 && let Some(serves) = ownership_change(&event)
             {
@@ -92,7 +99,7 @@ fn worker_event(
     Origin { worker, group }: Origin,
     at_us: u64,
     event: Event,
-    pools: &[PoolSettings],
+    Names { services, pools }: &Names,
     history: &EventLog,
 ) {
     macro_rules! log {
@@ -111,6 +118,7 @@ fn worker_event(
         }};
     }
 
+    let service_name = |index: u16| services.get(usize::from(index)).map_or("?", String::as_str);
     let pool_at = |index: u16| pools.get(usize::from(index));
     let pool_name = |index| pool_at(index).map_or("?", |pool| &pool.name);
     let backend_name = |index, backend: u16| {
@@ -149,6 +157,13 @@ fn worker_event(
             log!(warn "no_backend": pool = pool_name(pool), clients, "{text}");
             history.push(group, Severity::Warning, "no_backend", text);
         }
+        Event::LimitReached { limit, index, clients } => {
+            let name = if limit.is_of_pool() { pool_name(index) } else { service_name(index) };
+            let (key, _) = limits::key_and_remedy(limit);
+            let text = limits::warning(limit, name, clients);
+            log!(warn "limit_reached": key, name, clients, "{text}");
+            history.push(group, Severity::Warning, "limit_reached", text);
+        }
         Event::BackendUp { pool, backend } => health!(Info "backend_up":
             "{} is up and accepting new connections", backend_name(pool, backend)),
         Event::BackendDown { pool, backend, fault } => health!(Warning "backend_down":
@@ -186,7 +201,7 @@ fn no_backend(pool: &str, clients: u64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use worker::checks::Fault;
+    use worker::{checks::Fault, events::Limit};
 
     use super::*;
 
@@ -197,8 +212,9 @@ mod tests {
         let (member, members) = crossbeam::channel::unbounded();
         let (worker, workers) = crossbeam::channel::unbounded();
         let history = Arc::new(EventLog::default());
-        let pools = |_| ["web", "db"].map(|name| PoolSettings::new(name, &[])).into();
-        let thread = start(1, members, workers, Arc::clone(&history), None, pools).unwrap();
+        let pools = ["web", "db"].map(|name| PoolSettings::new(name, &[]));
+        let names = move |_| Names { pools: pools.to_vec(), ..Names::default() };
+        let thread = start(1, members, workers, Arc::clone(&history), None, names).unwrap();
         worker.send((ORIGIN, 7, Event::NoBackend { pool: 1, clients: 1 })).unwrap();
         worker.send((ORIGIN, 8, Event::NoBackend { pool: 1, clients: 20 })).unwrap();
         drop((worker, member));
@@ -212,11 +228,28 @@ mod tests {
     }
 
     #[test]
+    fn limit_events_name_the_key_and_its_service_or_pool() {
+        let names =
+            Names { services: vec!["web".into()], pools: vec![PoolSettings::new("db", &[])] };
+        for (limit, owner, key) in [
+            (Limit::Backlog, "service \"web\"", "cluster.service.backlog"),
+            (Limit::SourcePorts, "pool \"db\"", "cluster.pool.source"),
+        ] {
+            let history = EventLog::default();
+            let event = Event::LimitReached { limit, index: 0, clients: 3 };
+            worker_event(ORIGIN, 7, event, &names, &history);
+            let text = &history.after(0, 1)[0].text;
+            assert!(text.starts_with(owner) && text.contains(key), "{text}");
+        }
+    }
+
+    #[test]
     fn health_events_name_the_backend_and_the_fault() {
         let backend = engine::addr::Endpoint::new(std::net::Ipv4Addr::new(10, 0, 5, 11), 5432);
         let mut pool = PoolSettings::new("db", &[backend]);
         pool.backends[0].name = "pg1".into();
-        let (pools, history) = ([pool], EventLog::default());
+        let names = Names { pools: vec![pool], ..Names::default() };
+        let history = EventLog::default();
         let (pool, backend, fault) = (0, 0, Fault::Status(503));
         for event in [
             Event::BackendDown { pool, backend, fault },
@@ -224,7 +257,7 @@ mod tests {
             Event::BackendUp { pool, backend },
             Event::BackendsUnreachable { pool },
         ] {
-            worker_event(ORIGIN, 7, event, &pools, &history);
+            worker_event(ORIGIN, 7, event, &names, &history);
         }
         let events = history.after(0, 10);
         let listed: Vec<_> = events.iter().map(|event| (&*event.severity, &*event.name)).collect();

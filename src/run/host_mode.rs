@@ -25,7 +25,7 @@ use worker::{
 use super::{Signals, random_bytes};
 
 /// The most connections in the fast path's table. Each takes 224 bytes of the kernel's memory.
-const MAX_OFFLOADED: u32 = 1 << 20;
+pub const MAX_OFFLOADED: u32 = 1 << 20;
 
 /// Runs `holdfast host-agent`.
 pub fn agent(plan: Option<&str>) -> anyhow::Result<ExitCode> {

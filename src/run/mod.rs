@@ -14,6 +14,7 @@ mod fence;
 mod handshakes;
 mod history;
 pub mod host_mode;
+mod limits;
 mod lines;
 mod logging;
 mod marks;
@@ -340,8 +341,9 @@ fn start(
         .context("cannot start the DNS resolver thread")?;
     let register = core.register_task.as_ref().map(RegisterThread::handle);
     let nic_status = nics::NicStatus::default();
-    let nics = nics::start(config, ports, dataplane.control.clone(), nic_status.clone(), built.frame_loss)
-        .context("cannot start the NIC monitoring thread")?;
+    let nics =
+        nics::start(config, ports, dataplane.control.clone(), nic_status.clone(), built.frame_loss)
+            .context("cannot start the NIC monitoring thread")?;
 
     // The following threads reach the poll loops through `sources`.
     let queries = (dataplane.control, built.queries);
@@ -508,10 +510,10 @@ fn start_logs(
 
     let history = Arc::new(api::EventLog::default());
     let store = Arc::clone(configs);
-    let pools = move |number| store.activate(number);
+    let names = move |number| store.activate(number);
     let groups = config.cluster.groups;
     let events =
-        events::start(groups, member_events, worker_events, Arc::clone(&history), ownership, pools)
+        events::start(groups, member_events, worker_events, Arc::clone(&history), ownership, names)
             .context("cannot start the logging thread")?;
 
     let connections = connection_log::start(ends, Arc::clone(configs))

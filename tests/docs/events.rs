@@ -28,6 +28,7 @@ digest_mismatch: Action: See `diverged`.
 fence_began: The fence command started. Action: See `fencing`.
 fence_called_off: Fencing was canceled because the peer responded again.
 fence_done: The fence command succeeded. Action: See `fencing`.
+limit_reached: Action: See [Limits](sizing.md#limits) before you raise the logged key.
 metrics: The node started listening on `metrics.listen`.
 metrics_failed: The node cannot listen on `metrics.listen`, and retries every 5 s. Action: Free the port, or add the address.
 no_backend: Action: See `holdfast backends` for the cause. Backends must be reachable and accept connections from the \

@@ -175,6 +175,7 @@ fn check_service_connection_limit(lab: &Lab) {
     let mut streams = lab.as_client(|| open_many(source, FEW, 200));
     assert_eq!(streams.len(), 40);
     assert_eq!(refused(lab, "few", "connections"), 200 - streams.len() as u64);
+    wait_for("the warning", 10, || lab.log("a").contains("cluster.service.max_connections"));
     assert_eq!(count(&service_status(lab, "few")["connections"]), streams.len() as u64);
     streams.iter_mut().for_each(assert_echoes);
     drop(streams);

@@ -124,7 +124,11 @@ pub struct ConnectionCounts {
     /// Connections that have an entry in the connection table.
     pub open: u64,
     pub half_open: u64,
+    /// The value of `cluster.max_connections`.
     pub limit: u64,
+    /// The size of the tables, which have headroom above `limit`. Older releases report 0.
+    #[serde(default)]
+    pub capacity: u64,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]

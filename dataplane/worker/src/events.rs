@@ -4,7 +4,7 @@
 use crossbeam::channel::{Receiver, Sender, TrySendError, bounded};
 use engine::addr::Addr;
 use engine::settings::Settings;
-use engine::shard::ConnectionEnd;
+use engine::shard::{ConnectionEnd, Refusal};
 use engine::snapshot::SnapshotError;
 use engine::wire::ethernet::Mac;
 use replication::snapshot::SnapshotRejected;
@@ -78,6 +78,15 @@ pub enum Event {
         /// Number of clients that were reset since the previous such event for this pool.
         clients: u64,
     },
+    /// A limit refused clients. Each limit of a service or pool is logged at most once in 5 s.
+    LimitReached {
+        /// The limit that was reached.
+        limit: Limit,
+        /// Index of the service or the pool in the configuration.
+        index: u16,
+        /// Number of refusals since the previous such event. A retransmitted SYN counts again.
+        clients: u64,
+    },
     /// The active node's health checks marked a backend as up.
     BackendUp {
         /// Index of the pool in the configuration.
@@ -127,6 +136,25 @@ pub enum Event {
         /// Number of discarded packets.
         packets: usize,
     },
+}
+
+/// A limit that refuses clients.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Limit {
+    Admission(Refusal),
+    Backlog,
+    TlsHandshakes,
+    SourcePorts,
+    /// All backends were full for as long as a client may wait.
+    Queue,
+}
+
+impl Limit {
+    /// Returns whether the limit is reported for a pool rather than a service.
+    #[must_use]
+    pub fn is_of_pool(self) -> bool {
+        matches!(self, Limit::SourcePorts | Limit::Queue)
+    }
 }
 
 /// The reason why a log record could not be applied.

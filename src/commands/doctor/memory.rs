@@ -4,14 +4,19 @@ use super::{finding::Report, process};
 use crate::machine::system::System;
 use crate::{
     machine::{FIX_COMMAND, pages, persist},
-    run::ports,
+    run::{host_mode::MAX_OFFLOADED, ports},
 };
 use config::NodeConfig;
 
 const AREA: &str = "hugepages";
 const MEMORY: &str = "memory";
 
-/// Checks regular memory for buffers and, without hugepages, for DPDK. Served files need additional memory.
+/// The measured memory for an entry of each table, including its indexes and timers.
+const TERMINATED_BYTES: u64 = 720;
+const FORWARDED_BYTES: u64 = 320;
+const OFFLOADED_BYTES: u64 = 224;
+
+/// Checks regular memory for connections, buffers and, without hugepages, for DPDK. Served files need additional memory.
 pub fn available(config: &NodeConfig, system: &System, report: &mut Report) {
     let meminfo = system.read("/proc/meminfo").unwrap_or_default();
     let line = meminfo.lines().find_map(|line| line.strip_prefix("MemAvailable:"));
@@ -23,17 +28,36 @@ pub fn available(config: &NodeConfig, system: &System, report: &mut Report) {
     let profiles = &config.profiles;
     let no_hugepages = !profiles.iter().any(|profile| profile.eal.hugepages);
     let dpdk_mib = ports::memory_mib(config).unwrap_or(0);
-    let needed_mib =
-        u64::from(config.cluster.buffer_mib) + if no_hugepages { u64::from(dpdk_mib) } else { 0 };
+    let connections_mib = connections_mib(config);
+    let needed_mib = connections_mib
+        + u64::from(config.cluster.buffer_mib)
+        + if no_hugepages { u64::from(dpdk_mib) } else { 0 };
     if free_mib < needed_mib {
         let message = format!(
             "{free_mib} MiB available, but up to {needed_mib} MiB plus the served files are needed"
         );
-        let fix = "lower cluster.buffer_mib (on both nodes), or free some memory";
+        let fix = "lower cluster.max_connections or cluster.buffer_mib (on both nodes), or free some memory";
         report.warn(MEMORY, message, fix);
     } else {
-        report.ok(MEMORY, format!("{free_mib} MiB available, up to {needed_mib} MiB needed"));
+        let message = format!(
+            "{free_mib} MiB available, up to {needed_mib} MiB needed, \
+             including {connections_mib} MiB for connections"
+        );
+        report.ok(MEMORY, message);
     }
+}
+
+/// Estimates the memory of full tables. A forwarding pool can fill both, because it may relay.
+fn connections_mib(config: &NodeConfig) -> u64 {
+    let capacity = config.cluster.connection_capacity();
+    let mut bytes = capacity * TERMINATED_BYTES;
+    if config.cluster.pools.iter().any(|pool| pool.forwards()) {
+        bytes += capacity * FORWARDED_BYTES;
+    }
+    if config.node.host.as_ref().is_some_and(|host| host.fast_path) {
+        bytes += capacity.min(MAX_OFFLOADED.into()) * OFFLOADED_BYTES;
+    }
+    bytes.div_ceil(1 << 20)
 }
 
 /// Checks the number of free hugepages and the hugetlbfs mount that DPDK allocates from.
@@ -125,6 +149,17 @@ mod tests {
             super::available(&config, &machine.system, &mut report);
         }
         assert_eq!(report.count(Severity::Ok), 1);
+        assert_eq!(report.count(Severity::Warning), 1);
+    }
+
+    #[test]
+    fn estimate_includes_the_connections() {
+        let machine = machine(0, false);
+        machine.write("proc/meminfo", "MemAvailable:  8388608 kB\n");
+        let mut config = machine.config("af_packet");
+        config.cluster.max_connections = 16_000_000;
+        let mut report = Report::default();
+        available(&config, &machine.system, &mut report);
         assert_eq!(report.count(Severity::Warning), 1);
     }
 

@@ -114,7 +114,7 @@ impl Overview {
 
     fn add_activity(&mut self, status: &Status, previous: Option<&Status>) {
         let counts = &status.connections;
-        let limit = text::count(counts.limit);
+        let limit = text::count(counts.capacity.max(counts.limit));
         let open = text::count(counts.open);
         let half_open = text::count(counts.half_open);
         self.line(

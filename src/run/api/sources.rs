@@ -237,7 +237,7 @@ impl AdminSource for Sources {
             member: groups::aggregate(&members),
             groups: listed_groups.map(|(member, own)| self.group_status(member, own)).collect(),
             vips: cluster.vips.iter().map(vip).collect(),
-            connections: connection_counts(&summaries, cluster.max_connections),
+            connections: connection_counts(&summaries, cluster),
             memory: memory(&summaries),
             services: services(&summaries, cluster),
             pools: pools(&summaries, cluster),
@@ -429,7 +429,7 @@ impl Sources {
         GroupStatus {
             group: own[0].group,
             serving: own[0].serving,
-            connections: connection_counts(own, cluster.max_connections).open,
+            connections: connection_counts(own, cluster).open,
             member: member.clone(),
             services: services(own, cluster),
             pools: pools(own, cluster),
@@ -495,12 +495,13 @@ pub fn send_query<Q, A>(
     reply_rx.recv_timeout(QUERY_TIMEOUT).map_err(|_| ()).map_err(stuck)
 }
 
-fn connection_counts(summaries: &[Summary], limit: u32) -> ConnectionCounts {
+fn connection_counts(summaries: &[Summary], cluster: &Cluster) -> ConnectionCounts {
     let shards = || summaries.iter().flat_map(|summary| &summary.shards);
     ConnectionCounts {
         open: shards().map(|shard| u64::from(shard.memory.connections)).sum(),
         half_open: shards().map(|shard| u64::from(shard.memory.half_open)).sum(),
-        limit: limit.into(),
+        limit: cluster.max_connections.into(),
+        capacity: cluster.connection_capacity(),
     }
 }
 

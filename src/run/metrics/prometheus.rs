@@ -204,8 +204,10 @@ fn node(status: &Status, metrics: &mut Metrics) {
     let connections = &status.connections;
     let help = "Number of connections in any TCP state.";
     metrics.gauge("connections", help, &[], connections.open as f64);
-    let help = "Maximum number of connections.";
+    let help = "The value of cluster.max_connections.";
     metrics.gauge("connections_limit", help, &[], connections.limit as f64);
+    let help = "Connections that fit into the tables, including their headroom.";
+    metrics.gauge("connections_capacity", help, &[], connections.capacity as f64);
 
     let memory = &status.memory;
     let bytes = |blocks: u64| (blocks * memory.block_bytes) as f64;

@@ -16,7 +16,7 @@ use std::{
 use admin::{ReloadPreview, ReloadReport, RequestError, Unavailable};
 use controlplane::{Offer, Origin, manifest::difference};
 use crossbeam::channel::Sender;
-use engine::{content::Content, settings::PoolSettings};
+use engine::content::Content;
 use tracing::{info, warn};
 use worker::{
     Revision,
@@ -26,6 +26,7 @@ use worker::{
 use super::{
     api::Sources,
     check_commands,
+    events::Names,
     history::{self, HistoryFile},
     host_mode,
     logging::Logging,
@@ -146,12 +147,13 @@ impl ConfigStore {
         self.get(self.current.load(Ordering::Relaxed))
     }
 
-    /// Makes the configuration with this number the active one, and returns its pools.
-    pub fn activate(&self, number: u64) -> Vec<PoolSettings> {
+    /// Makes the configuration with this number the active one, and returns its services and pools.
+    pub fn activate(&self, number: u64) -> Names {
         self.current.store(number, Ordering::Relaxed);
         let cluster = &self.get(number).config.cluster;
         self.certificates.activate(&cluster.tls);
-        cluster.pools.clone()
+        let services = cluster.services.iter().map(|service| service.name.clone()).collect();
+        Names { services, pools: cluster.pools.clone() }
     }
 
     pub fn lock(&self) -> MutexGuard<'_, Newest> {

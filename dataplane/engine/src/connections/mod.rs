@@ -16,7 +16,7 @@ pub(crate) use ended::{EndLog, close_reason, end};
 pub(crate) use lists::List;
 pub(crate) use scheduler::Scheduler;
 pub(crate) use slots::{NONE, Slot, Slots};
-pub use usage::{Refusal, Refusals, ServiceUse};
+pub use usage::{Evictions, Refusal, Refusals, ServiceUse};
 pub(crate) use usage::{Usage, source_id};
 
 use crate::addr::Flow;

@@ -92,12 +92,25 @@ impl ServiceUse {
     }
 }
 
+/// The handshakes that a service's limits have ended since the last reload. These counts are not
+/// part of the replicated state.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Evictions {
+    /// TCP handshakes that made room for a newer one.
+    pub backlog: u64,
+    /// TLS handshakes that made room for a newer one.
+    pub tls_overload: u64,
+}
+
 /// Usage accounting for all services and sources.
 #[derive(Debug)]
 pub(crate) struct Usage {
     /// Connections in TIME-WAIT, oldest first.
     time_waits: List,
     services: Vec<ServiceUse>,
+    /// Indexed like `services`.
+    pub evictions: Vec<Evictions>,
     /// Connection counts per source. `None` unless a per-source connection limit is configured.
     sources: Option<SourceCounts>,
 }
@@ -110,6 +123,7 @@ impl Usage {
         Usage {
             time_waits: List::default(),
             services: vec![ServiceUse::default(); config.services.len()],
+            evictions: vec![Evictions::default(); config.services.len()],
             sources: limited.then(|| SourceCounts::with_capacity(connections)),
         }
     }
@@ -273,6 +287,7 @@ impl Usage {
 
     pub fn add_services(&mut self, config: &Settings) {
         self.services.resize(config.services.len(), ServiceUse::default());
+        self.evictions.resize(config.services.len(), Evictions::default());
     }
 
     /// Recomputes usage from all slots after a reload has renumbered the services.

@@ -235,6 +235,12 @@ impl Shard {
         }
     }
 
+    /// Returns the handshakes that a service's limits have ended.
+    #[must_use]
+    pub fn evictions(&self, service: u16) -> super::Evictions {
+        self.usage.evictions.get(usize::from(service)).copied().unwrap_or_default()
+    }
+
     /// Returns the resource usage of each service, in configuration order.
     #[must_use]
     pub fn services(&self) -> &[ServiceUse] {

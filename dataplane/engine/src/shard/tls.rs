@@ -13,8 +13,8 @@ use crate::tls::{
 impl Shard {
     #[inline]
     pub(super) fn handshakes(&mut self) -> Handshakes<'_> {
-        let Shard { now, config, files, shared, slots, scheduler, .. } = self;
-        Handshakes { now: *now, config, files, shared, slots, scheduler }
+        let Shard { now, config, files, shared, slots, scheduler, usage, .. } = self;
+        Handshakes { now: *now, config, files, shared, slots, scheduler, usage }
     }
 
     /// Processes a connection during its handshake, which a downstream proxy precedes with a PROXY header.

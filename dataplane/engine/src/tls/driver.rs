@@ -1,7 +1,7 @@
 //! Drives the TLS handshakes of a shard's clients. A service is not involved with a connection until its handshake has
 //! completed.
 
-use crate::connections::{Scheduler, Slot, Slots};
+use crate::connections::{Scheduler, Slot, Slots, Usage};
 use crate::retired::Files;
 use crate::service::ByteStream;
 use crate::service::relay::Why;
@@ -35,6 +35,7 @@ pub(crate) struct Handshakes<'a> {
     pub shared: &'a mut Shared,
     pub slots: &'a mut Slots,
     pub scheduler: &'a mut Scheduler,
+    pub usage: &'a mut Usage,
 }
 
 impl Handshakes<'_> {
@@ -80,6 +81,7 @@ impl Handshakes<'_> {
             tcb.rcv_limit = tcb.rcv_limit.max(HANDSHAKE_WINDOW_BYTES);
             self.shared.tls.update(id, service, |handshake| handshake.began_at = Some(self.now));
             if let Some(oldest) = self.shared.tls.excess(service, options.max_handshakes) {
+                self.usage.evictions[usize::from(service)].tls_overload += 1;
                 self.abort_handshake(oldest, TlsFailure::Overload);
             }
         }

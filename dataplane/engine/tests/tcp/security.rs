@@ -38,6 +38,7 @@ fn full_backlog_evicts_oldest_half_open_connection() {
     }
     assert_eq!((syn_acks, peer.shard.memory().half_open), (10, 3));
     assert_eq!(peer.shard.stats().half_open_recycled, 7);
+    assert_eq!((0..8).map(|service| peer.shard.evictions(service).backlog).sum::<u64>(), 7);
     // The newest connection completes its handshake, which frees one backlog entry.
     peer.send(ACK, 1, 1, &[]);
     assert_eq!((peer.state(), peer.shard.memory().half_open), (Some(State::Established), 2));

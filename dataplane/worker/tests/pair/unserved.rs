@@ -1,7 +1,9 @@
-//! Tests the events for clients that no backend accepted.
+//! Tests the events for clients that a limit refused or no backend accepted.
 
-use engine::settings::SettingsBuilder;
+use engine::settings::{AtLimit, Rate, ServiceKind, ServiceSettings, SettingsBuilder};
+use engine::shard::Refusal;
 use worker::Event;
+use worker::events::Limit;
 
 use crate::client::Workload;
 use crate::world::{World, relay_config};
@@ -44,4 +46,29 @@ fn refused_clients_are_aggregated_into_one_event() {
     world.fail_over();
     refuse(&mut world, 3);
     world.run(500_000, |world| reported(world, 1) == [3]);
+}
+
+#[test]
+fn limit_is_reported_for_the_last_of_many_services() {
+    let mut config = relay();
+    let mut limited = config.services.pop().unwrap();
+    limited.limits.rate = Some(Rate { per_second: 1, burst: 1 });
+    limited.limits.at_limit = AtLimit::Reset;
+    let echo = |port| ServiceSettings::new(&format!("echo{port}"), port, ServiceKind::Echo);
+    config.services.extend((100..200).map(echo));
+    let index = config.services.len() as u16;
+    config.services.push(limited);
+
+    let mut world = World::with(5, 2, [2, 1], &config);
+    refuse(&mut world, 10);
+    world.run_for(6_000_000);
+
+    let refusals = |event: &Event| {
+        let Event::LimitReached { limit, index: service, clients } = *event else { return None };
+        assert_eq!((limit, service), (Limit::Admission(Refusal::Rate), index));
+        Some(clients)
+    };
+    let counts: Vec<_> = world.nodes[0].event_log.iter().filter_map(refusals).collect();
+    assert!(counts.len() <= 2 && counts.iter().sum::<u64>() == 9, "{counts:?}");
+    assert_eq!(world.nodes[1].event_log.iter().find_map(refusals), None);
 }

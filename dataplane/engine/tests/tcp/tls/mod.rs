@@ -135,6 +135,7 @@ fn oldest_handshake_of_a_service_is_reset_at_its_limit() {
     let ends: Vec<_> = rig.clients.iter().map(|client| client.end).collect();
     assert_eq!(ends, [None, None, Some(End::Reset), None, None]);
     assert_eq!(rig.shard().handshakes_in_progress(), 3);
+    assert_eq!((0..8).map(|service| rig.shard().evictions(service).tls_overload).sum::<u64>(), 1);
     assert_eq!(rig.finish(), [("closed", 3), ("overload", 1)].into());
 }
 
