@@ -78,6 +78,8 @@ const RECORD_STOP_TIMEOUT: Duration = Duration::from_secs(2);
 /// # Errors
 /// Fails if the configuration is invalid, the content or certificates cannot be loaded, or a device cannot be opened.
 pub fn run(args: &RunArgs) -> anyhow::Result<ExitCode> {
+    dpdk::map_large_allocations();
+
     // Install the handlers before spawning any thread, so that only the main thread handles these signals.
     let mut signals = Signals::catch()?;
     let affinity = rustix::thread::sched_getaffinity(None)?;

@@ -37,6 +37,7 @@
 mod cache;
 mod eal;
 mod error;
+mod heap;
 mod log;
 mod mbuf;
 mod mempool;
@@ -49,6 +50,7 @@ mod wiping;
 pub use cache::prefetch;
 pub use eal::{Eal, EalConfig};
 pub use error::{EalError, MempoolError, PortError, ThreadError};
+pub use heap::map_large_allocations;
 pub use mbuf::{ChecksumStatus, Mbuf, TxChecksum, free_burst};
 pub use mempool::{Mempool, MempoolConfig};
 pub use port::{
