@@ -2,14 +2,12 @@
 
 use super::config::PoolCheck;
 use super::fault::Fault;
+use crate::monitor::loss::MAX_EXCUSED_US;
 
 /// A backend is erratic if a new result lasts for no more than this number of checks.
 const BRIEF_STREAK: u8 = 2;
 /// The number of equal results after which a backend no longer counts as erratic.
 const STEADY_STREAK: u8 = 10;
-/// How long timeouts are attributed to this node's own frame loss. After that, they count again, so
-/// that a permanently overloaded node still detects a dead backend.
-const MAX_EXCUSED_US: u64 = 10_000_000;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Health {

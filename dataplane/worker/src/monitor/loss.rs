@@ -1,7 +1,11 @@
-//! Tracks whether this node is dropping frames, so that health checks do not blame the backends.
+//! Tracks whether this node is dropping frames, so that it does not blame the backends for timeouts.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+/// How long timeouts are attributed to this node's own frame loss. After that, they count again, so
+/// that a permanently overloaded node still detects a dead backend.
+pub(crate) const MAX_EXCUSED_US: u64 = 10_000_000;
 
 /// One observer's handle to the node's record of frames that were lost to overload. Each worker
 /// has a clone, and so does the thread that reads the NIC's counters.
@@ -10,6 +14,9 @@ pub struct FrameLoss {
     reports: Arc<AtomicU64>,
     /// The total that this observer has seen last.
     dropped: u64,
+    /// The number of reports at the last poll, and when it last changed.
+    polled: u64,
+    last_us: Option<u64>,
 }
 
 impl FrameLoss {
@@ -22,6 +29,18 @@ impl FrameLoss {
 
     pub(crate) fn report(&self) {
         self.reports.fetch_add(1, Relaxed);
+    }
+
+    pub(crate) fn poll(&mut self, now_us: u64) {
+        let reports = self.reports();
+        if reports != std::mem::replace(&mut self.polled, reports) {
+            self.last_us = Some(now_us);
+        }
+    }
+
+    /// Returns when a poll last found that any observer had reported a loss.
+    pub(crate) fn last_us(&self) -> Option<u64> {
+        self.last_us
     }
 
     /// Returns the number of losses that all observers have reported.

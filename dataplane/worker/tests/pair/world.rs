@@ -45,6 +45,7 @@ pub struct Node {
     pub events: Receiver<worker::events::Stamped>,
     /// Records of ended connections, for the connection log.
     pub ended: Receiver<ConnectionEnd>,
+    pub frame_loss: worker::FrameLoss,
     lan: Wire,
     /// One wire per replication link.
     links: Vec<Wire>,
@@ -223,6 +224,7 @@ fn node_of((built, lan, links): Built) -> Node {
         queries: built.queries,
         events: built.events,
         ended: built.ends,
+        frame_loss: built.frame_loss,
         lan,
         links,
         alive: true,

@@ -87,12 +87,14 @@ impl<N: Nic> Replica<N> {
     /// Logs the pending changes to forwarded connections. Returns whether any are blocked by a full log.
     pub(in crate::replica) fn log_forward_changes(&mut self, now: Now, io: &mut Io<N>) -> bool {
         let mut blocked = false;
-        for index in 0..self.shards.slots.len() {
+        let shards = self.shards.slots.len();
+        for index in 0..shards {
             let slot = &mut self.shards.slots[index];
             if !slot.shard.has_forwarded() {
                 continue;
             }
-            slot.tracker.poll(now, &slot.shard, io.periods);
+            slot.tracker.frame_loss_us = io.frame_loss.last_us();
+            slot.tracker.poll(now, &slot.shard, io.periods, shards);
             slot.tracker.count_offloaded(&mut io.counters);
             blocked |= !self.log_tracked(index, now, io);
         }

@@ -62,6 +62,8 @@ pub(crate) struct Tracker {
     is_sampled: bool,
     /// The shard time of the last poll.
     shard_now: Instant,
+    /// When this node last dropped a frame because it was overloaded.
+    pub(super) frame_loss_us: Option<u64>,
     /// Changes that have not been logged yet.
     pub(super) changes: ArrayVec<(u32, ForwardChange), MAX_CHANGES>,
     /// Connections whose periodic report is due.
@@ -70,6 +72,9 @@ pub(crate) struct Tracker {
     pub(super) notices: ArrayVec<(u32, Notice), NOTICES_PER_ITERATION>,
     /// Connections whose timers have expired, oldest first.
     expired: ArrayVec<u32, MAX_EXPIRED>,
+    /// The IDs among which further timers have expired. Connections that were opened together
+    /// expire together, and would otherwise need many passes.
+    unlisted: Range<u32>,
     /// The IDs among which aborted connections may still await their first reset.
     unreset: Range<usize>,
     /// The log position that aborted them.

@@ -121,3 +121,19 @@ fn stalled_handshake_gives_way_only_at_a_limit() {
         assert_eq!(usage(&mut rig.world, 0), (1 + stalled_after, stalled_after));
     }
 }
+
+#[test]
+fn own_frame_loss_extends_the_connect_timeout_for_a_limited_time() {
+    for (overload_s, is_served) in [(8, true), (17, false)] {
+        let mut rig = Rig::new(1, &config(PoolMode::Forward, &[BACKEND]));
+        rig.filter = Box::new(|segment| (segment.flags == Flags::SYN).then(Vec::new));
+        rig.connect();
+        for dropped in 1..=2 * overload_s {
+            rig.world.nodes[0].frame_loss.observe(dropped);
+            rig.run_ms(500);
+        }
+
+        rig.filter = Box::new(|_| None);
+        assert_eq!(ping_pong(&mut rig, 3_000), is_served, "{overload_s} s");
+    }
+}

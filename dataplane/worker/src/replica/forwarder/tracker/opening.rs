@@ -14,6 +14,7 @@ use super::probes::Notice;
 use super::state::State;
 use super::track::{CLIENT, Confidence, Track};
 use super::{Disposition, Tracker};
+use crate::monitor::loss::MAX_EXCUSED_US;
 
 const MAX_COPIES: usize = 1024;
 const MAX_CHALLENGED: usize = 64;
@@ -21,6 +22,8 @@ const MAX_CHALLENGED: usize = 64;
 const COPY_BYTES: usize = ipv6::HEADER_LEN + 60;
 /// The SYN retransmission interval (RFC 6298 2.1).
 const RETRANSMIT_US: u64 = 1_000_000;
+/// How long after this node's last frame loss a connect timeout counts again. It allows two SYNs.
+const RECOVERY_US: u64 = 3 * RETRANSMIT_US;
 /// How long a challenged SYN waits for the older connection to end.
 const CHALLENGE_US: u64 = 2_000_000;
 /// After this many replies from older connections, a SYN is retransmitted only by its timer.
@@ -100,7 +103,10 @@ fn push_bounded(queue: &mut VecDeque<SynCopy>, capacity: usize, copy: SynCopy) {
 impl Opening {
     /// Returns the time of the SYN's retransmission or of the connect timeout, whichever is earlier.
     fn next_due_us(&self, now_us: u64, connection: &ForwardedView<'_>) -> u64 {
-        now_us + self.remaining_us(now_us, connection).min(RETRANSMIT_US)
+        match self.remaining_us(now_us, connection) {
+            0 => now_us + RETRANSMIT_US,
+            remaining_us => now_us + remaining_us.min(RETRANSMIT_US),
+        }
     }
 
     /// Returns the time that the current backend still has to respond.
@@ -301,12 +307,21 @@ impl Tracker {
         if self.changes.iter().any(|(other, _)| *other == id) {
             return;
         }
+        let since_loss_us = self.frame_loss_us.map_or(u64::MAX, |at_us| now_us - at_us);
         let Some(opening) = self.opening(id) else { return };
+
+        // This node may have dropped the backend's reply.
+        let is_excused = since_loss_us < RECOVERY_US
+            && opening.waiting_since.age_us(now_us)
+                < connection.connect_timeout_us() + MAX_EXCUSED_US;
 
         if opening.state == State::Refused {
             opening.state = State::SynSent;
             self.abandon_backend(now_us, id, ForwardChange::NextRound);
-        } else if opening.remaining_us(now_us, connection) == 0 {
+        } else if is_excused && since_loss_us < RETRANSMIT_US {
+            // Both endpoints retransmit anyway, and more SYNs would add to the overload.
+            self.copies.schedule(connection, now_us + RETRANSMIT_US);
+        } else if !is_excused && opening.remaining_us(now_us, connection) == 0 {
             opening.state = State::SynSent;
             self.report_failure(now_us, connection, connection.connect_timeout_us());
         } else {

@@ -8,13 +8,15 @@ use engine::shard::{ForwardChange, Shard};
 use super::phase::Phase;
 use super::probes::Notice;
 use super::state::State;
-use super::{REPORT_INTERVAL_US, Tracker};
+use super::{MAX_EXPIRED, REPORT_INTERVAL_US, Tracker};
 use crate::replica::step::Now;
 
 /// How long a closed connection is retained, in case the last ACK is lost.
 const LINGER_US: u64 = 1_000_000;
-/// Maximum number of connections visited in one scan.
+/// The number of connections that a worker visits per period, unless its tables are large.
 const SCAN_BATCH: usize = 256;
+/// The most periods that a pass over a table takes. They add up to about a second.
+const PERIODS_PER_PASS: usize = 500;
 /// The time in which inherited connections can show by their traffic that they are alive.
 pub(super) const AUDIT_DELAY_US: u64 = 1_000_000;
 /// The time between the audits of two connections, across all shards.
@@ -23,15 +25,18 @@ pub(super) const AUDIT_INTERVAL_US: u64 = 2_000;
 const MAX_AUDIT_LAG_US: u64 = 50_000;
 
 impl Tracker {
-    /// Runs the timers, and scans the next `scans` parts of the connection table.
-    pub fn poll(&mut self, now: Now, shard: &Shard, scans: u64) {
+    /// Runs the timers, and scans the table for `periods` periods. The worker has `shards` shards.
+    pub fn poll(&mut self, now: Now, shard: &Shard, periods: u64, shards: usize) {
         self.shard_now = now.shard;
         self.remove_closed(now.local_us, shard);
         self.poll_syn_copies(now.local_us, shard);
-        for _ in 0..scans {
-            self.audit(now.local_us);
-            self.scan(now.local_us, shard);
+        if periods == 0 {
+            return;
         }
+
+        self.audit(now.local_us);
+        let per_period = SCAN_BATCH.div_ceil(shards).max(self.tracks.len() / PERIODS_PER_PASS);
+        self.scan(now.local_us, shard, per_period * periods as usize);
     }
 
     fn remove_closed(&mut self, now_us: u64, shard: &Shard) {
@@ -54,16 +59,16 @@ impl Tracker {
             && let Some(id) = self.unaudited.find(|&id| self.tracks[id].is_unverified())
         {
             self.tracks[id].start_quick_probes(now_us);
-            let _full = self.expired.try_push(id as u32);
+            self.list_expired(id as u32);
 
             let start_us = self.next_audit_us.max(now_us.saturating_sub(MAX_AUDIT_LAG_US));
             self.next_audit_us = start_us + self.audit_interval_us;
         }
     }
 
-    fn scan(&mut self, now_us: u64, shard: &Shard) {
-        for _ in 0..SCAN_BATCH.min(self.tracks.len()) {
-            if self.reports_due.is_full() {
+    fn scan(&mut self, now_us: u64, shard: &Shard, count: usize) {
+        for _ in 0..count.min(self.tracks.len()) {
+            if self.reports_due.is_full() || self.changes.is_full() {
                 return;
             }
 
@@ -96,12 +101,21 @@ impl Tracker {
 
         match due {
             // This sends nothing, so only the log paces it.
-            Some(Notice::Expire) if !self.changes.is_full() => {
-                self.queue_change(id, ForwardChange::Ended);
+            Some(Notice::Expire) => drop(self.queue_change(id, ForwardChange::Ended)),
+            Some(_) => self.list_expired(id),
+            None => {}
+        }
+    }
+
+    fn list_expired(&mut self, id: u32) {
+        if !self.expired.is_full() {
+            if !self.expired.contains(&id) {
+                self.expired.push(id);
             }
-            Some(Notice::Expire) | None => {}
-            Some(_) if self.expired.is_full() || self.expired.contains(&id) => {}
-            Some(_) => self.expired.push(id),
+        } else if self.unlisted.is_empty() {
+            self.unlisted = id..id + 1;
+        } else {
+            self.unlisted.end = self.unlisted.end.max(id + 1);
         }
     }
 
@@ -116,7 +130,7 @@ impl Tracker {
 
     #[inline]
     pub fn has_expired_timers(&self) -> bool {
-        !self.expired.is_empty()
+        !self.expired.is_empty() || !self.unlisted.is_empty()
     }
 
     /// Returns the next connection whose timer has expired, unless a packet has since restarted it.
@@ -125,11 +139,12 @@ impl Tracker {
         now_us: u64,
         shard: &Shard,
     ) -> Option<(u32, Notice)> {
-        loop {
-            let id = self.expired.pop_at(0)?;
+        for _ in 0..MAX_EXPIRED {
+            let id = self.expired.pop_at(0).or_else(|| self.unlisted.next())?;
             if let Some(notice) = self.due(now_us, id, shard) {
                 return Some((id, notice));
             }
         }
+        None
     }
 }
