@@ -150,6 +150,17 @@ fn end_first_backend(plan: &mut Plan, random: &mut Random) {
         }
     });
 
+    // The command must also reach connections whose backend was missing during the failover.
+    if !has_writer && random.permille(600) {
+        for node in 0..plan.machines.len() {
+            let machine = &mut plan.machines[node];
+            machine.readded_backend = Some(machine.shard.pools[0].backends[0].clone());
+            plan.add_faults(
+                [1, 2].map(|revision| (u64::from(revision) * S, Fault::Reload { node, revision })),
+            );
+        }
+    }
+
     let command = Fault::BackendCommand { backend: 0, weight: 0, ends: !has_writer };
     plan.add_faults([(SETTLED_NS + 1_500 * MS, command)]);
 }

@@ -54,6 +54,11 @@ impl Machine {
                 config.pools.iter_mut().for_each(|pool| pool.name.make_ascii_uppercase());
                 machine.checks.iter_mut().for_each(|check| check.name.make_ascii_uppercase());
             }
+            match &self.readded_backend {
+                Some(_) if revision == 1 => drop(config.pools[0].backends.remove(0)),
+                Some(backend) => config.pools[0].backends.insert(0, backend.clone()),
+                None => {}
+            }
             for pool in &mut config.pools {
                 pool.balance = match pool.balance {
                     Balance::Source if !pool.redispatch => Balance::Source,
