@@ -22,7 +22,8 @@ fn one_command_on_each_machine_makes_a_pair() {
         );
     }
     let file = lab.read("a/node.toml");
-    assert!(file.contains("size = \"large\"") && file.contains("detection_timeout_ms = 300"));
+    let text = String::from_utf8_lossy(&file);
+    assert!(text.contains("size = \"large\"") && text.contains("detection_timeout_ms = 300"));
     assert!(
         error("a", &format!("{init} 10.77.0.21")).contains("already exists")
             && lab.read("a/node.toml") == file

@@ -122,12 +122,13 @@ fn plain_tls_and_standby_connections_survive_an_approved_rollback() {
 
 /// Opens connections on the last release, and verifies them after `restart`, which must make node b the primary.
 fn keep_plain_tls_and_standby_connections(restart: impl Fn(&Lab, &[(&str, &str)])) {
-    const BACKENDS: [&str; 5] = [
+    const BACKENDS: [&str; 6] = [
         "10.77.0.10:9000",
         "10.77.0.10:9001",
         "10.77.0.10:9002",
         "10.77.0.10:9003",
         "10.77.0.10:9004",
+        "10.77.0.10:9005",
     ];
     // `standby_release` is omitted, so each release applies its own default.
     let standby = |port, backends| {
@@ -136,7 +137,9 @@ fn keep_plain_tls_and_standby_connections(restart: impl Fn(&Lab, &[(&str, &str)]
     };
     let tables = relay(8080, "swmu", &BACKENDS[..1])
         + &standby(8081, &BACKENDS[1..3])
-        + &standby(8082, &BACKENDS[3..]);
+        + &standby(8082, &BACKENDS[3..5])
+        + &relay(8083, "swmu", &BACKENDS[5..])
+            .replace("[[cluster.pool]]\n", "[[cluster.pool]]\nforward = true\n");
     let settings = [("LAB_EXTRA", tables.as_str()), SLOW_DETECTION];
     let lab = Lab::up_with(&["--tls"]).with_binary(&build("last-release"));
     let listeners = BACKENDS.map(|address| lab.as_client(|| TcpListener::bind(address).unwrap()));
@@ -155,12 +158,15 @@ fn keep_plain_tls_and_standby_connections(restart: impl Fn(&Lab, &[(&str, &str)]
     let mut tls_lines = BufReader::new(openssl.stdout.take().unwrap()).lines();
     let plain = Relayed::open(&lab, 8080, &listeners[..1]);
     let mut protected = Relayed::open(&lab, 8081, &listeners[1..3]);
-    let mut degraded = Relayed::open(&lab, 8082, &listeners[3..]);
+    let mut degraded = Relayed::open(&lab, 8082, &listeners[3..5]);
+    let forwarded = Relayed::open(&lab, 8083, &listeners[5..]);
     degraded.echo("to both backends");
     degraded.backends.remove(0);
     let marks = [[false, false], [true, false]];
     let mut verify = |primary: &str, text: &str| {
-        [&plain, &protected, &degraded].iter().for_each(|connection| connection.echo(text));
+        for connection in [&plain, &protected, &degraded, &forwarded] {
+            connection.echo(text);
+        }
         writeln!(tls_input, "{text}").unwrap();
         assert_eq!(tls_lines.next().expect("the TLS session ended").unwrap(), text);
         wait_for("only the lost backend to be stale", 10, || stale_marks(primary) == marks);

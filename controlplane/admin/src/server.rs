@@ -316,7 +316,8 @@ async fn preview_reload<S: AdminSource>(State(source): State<Arc<S>>) -> Respons
 
 /// Sets a backend's weight. Returns the command with the effective weight, and lists any groups that were not reached
 /// in `elsewhere`. Parameters: `pool` and `backend` (required), `weight` (0 to 256; default: as configured), `reset`
-/// (`true` resets its connections), `clear_stale` (`true` declares a stale backend up to date).
+/// (`true` resets its connections), `clear_stale` (`true` declares a stale backend up to date), `removed` (set by
+/// the node, if the backend is no longer configured).
 async fn backend_command<S: AdminSource>(
     State(source): State<Arc<S>>,
     ApiQuery(command): ApiQuery<BackendCommand>,
