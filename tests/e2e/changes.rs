@@ -26,6 +26,7 @@ const EDITS: &[(&str, &str)] = &[
     ("cluster.flood_keep_ms", "/^shards/a flood_keep_ms = 3000"),
     ("cluster.flood_keep_frames", "/^shards/a flood_keep_frames = 4096"),
     ("cluster.groups", "/^shards/a groups = 2"),
+    ("cluster.size", r#"/^shards/a size = "large""#),
     ("cluster.shards", "s/^shards = 4/shards = 8/"),
     ("cluster.max_connections", MORE_CONNECTIONS),
     ("cluster.buffer_mib", "s/^buffer_mib = .*/buffer_mib = 128/"),

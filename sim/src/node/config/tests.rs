@@ -219,8 +219,9 @@ impl Values {
 #[test]
 fn every_service_and_pool_key_is_varied_or_exempt() {
     let mut values = Values::default();
-    // Routed worlds take long to generate, and have no settings of their own.
-    for level in Level::EXTRA.into_iter().filter(|level| *level != Level::Routed) {
+    // These worlds take long to generate, and have no settings of their own.
+    let skipped = [Level::Routed, Level::Crowds];
+    for level in Level::EXTRA.into_iter().filter(|level| !skipped.contains(level)) {
         (0..300).for_each(|seed| values.add_plan(&Plan::at(level, seed)));
     }
     let varied = values.0.iter().filter(|(_, seen)| seen.len() > 1).map(|(key, _)| key.as_str());
