@@ -1,6 +1,9 @@
 //! Checks direct connections: a client's packet is sent to a backend's MAC address and is otherwise unchanged.
 //!
-//! The nodes add only probes and RSTs. A connection keeps its backend until the client closes or resets it.
+//! The nodes add only probes and RSTs. They may also move a client's bare ACK to its first sequence number, because a
+//! backend that holds only a SYN cookie would reset any other.
+//!
+//! A connection keeps its backend until the client closes or resets it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,14 +11,34 @@ use super::raw::{Endpoints, Raw};
 use super::segment::flags;
 use crate::host::exchange::RELAY_PORT;
 use crate::plan::is_vip;
+use crate::wire::Header;
 
 /// All direct connections observed on the network.
 #[derive(Clone, Debug, Default)]
 pub struct Direct {
     /// The endpoints and content digest of each packet that a node has received.
     received: BTreeSet<(Endpoints, u64)>,
+    /// The sequence number that follows each SYN.
+    first_bytes: BTreeSet<(Endpoints, u32)>,
+    bare_acks: BTreeSet<BareAck>,
     /// The backend of each established connection.
     backends: BTreeMap<Endpoints, [u8; 6]>,
+}
+
+/// An ACK without payload, apart from its sequence number.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct BareAck {
+    endpoints: Endpoints,
+    ack: u32,
+    window: u16,
+}
+
+impl BareAck {
+    fn of(frame: &[u8]) -> Option<BareAck> {
+        let header = Header::read(frame).filter(|header| header.end() == header.seq)?;
+        let Header { source, destination, ack, window, .. } = header;
+        header.has(flags::ACK).then_some(BareAck { endpoints: (source, destination), ack, window })
+    }
 }
 
 impl Direct {
@@ -31,6 +54,10 @@ impl Direct {
     pub fn received(&mut self, frame: &[u8]) {
         if let Some(packet) = Raw::read(frame).filter(|packet| Direct::matches(packet.endpoints)) {
             self.received.insert((packet.endpoints, content(&packet)));
+            self.bare_acks.extend(BareAck::of(frame));
+            if packet.is_syn() {
+                self.first_bytes.insert((packet.endpoints, packet.seq().wrapping_add(1)));
+            }
         }
     }
 
@@ -44,7 +71,10 @@ impl Direct {
             return Ok(false);
         };
         let is_forwarded = self.received.contains(&(packet.endpoints, content(&packet)));
-        if !is_forwarded && !packet.is_probe_or_reset() {
+        let repeats_handshake = packet.is_valid
+            && self.first_bytes.contains(&(packet.endpoints, packet.seq()))
+            && BareAck::of(frame).is_some_and(|ack| self.bare_acks.contains(&ack));
+        if !is_forwarded && !repeats_handshake && !packet.is_probe_or_reset() {
             return Err("packet of a direct connection differs from the one that the client sent"
                 .to_owned());
         }
@@ -83,6 +113,18 @@ mod tests {
         assert_eq!(checker.sent(&data(60, b"hello")), Ok(true));
         assert!(checker.sent(&data(60, b"hallo")).is_err());
         assert!(checker.sent(&data(59, b"hello")).is_err());
+    }
+
+    #[test]
+    fn bare_ack_may_move_only_to_the_first_byte() {
+        let empty = |fields| frame((CLIENT, vip(RELAY_PORT)), 60, fields, &[], b"");
+        let mut checker = Direct::default();
+        checker.received(&empty((1000, 0, flags::SYN)));
+        checker.received(&empty((1006, 7001, flags::ACK)));
+
+        assert_eq!(checker.sent(&empty((1001, 7001, flags::ACK))), Ok(true));
+        assert!(checker.sent(&empty((1002, 7001, flags::ACK))).is_err());
+        assert!(checker.sent(&empty((1001, 7002, flags::ACK))).is_err());
     }
 
     #[test]
