@@ -34,11 +34,16 @@ impl Load for Overload {
                 tcp dport {{ {BUSY_PORT}, {BUSY_HEADER_PORT} }} tcp flags ack drop; }}; }}'"
         );
         site.lab.sh_on("backend", &filter);
+
+        // The first few clients would get request sockets instead of cookies. Linux prunes those
+        // from a full queue after 7 s, and resets their clients even without Holdfast.
+        site.lab.sh_on("backend", "sysctl -qw net.ipv4.tcp_syncookies=2");
         self.servers = [BUSY_PORT, BUSY_HEADER_PORT].map(|port| Server::stalled(site, port)).into();
         let clients = || self.servers.iter().flat_map(|server| &server.clients);
         wait_for("the handshakes with the overloaded backend", TIMEOUT_S, || {
             clients().all(|client| client.peer_addr().is_ok())
         });
+        site.lab.sh_on("backend", "sysctl -qw net.ipv4.tcp_syncookies=1");
         site.lab.sh_on("backend", "nft delete table ip burst");
 
         for mut client in clients() {
