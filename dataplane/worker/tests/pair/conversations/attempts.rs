@@ -108,9 +108,14 @@ fn stalled_handshake_gives_way_only_at_a_limit() {
         let mut config = config(PoolMode::Forward, &[BACKEND]);
         config.pools[0].backends[0].max_connections = Some(limit);
         let mut rig = Rig::new(1, &config);
-        rig.filter = Box::new(|segment| {
+        let (sender, resets) = crossbeam::channel::unbounded();
+        rig.filter = Box::new(move |segment| {
             let receiver = segment.flow.local;
-            (receiver.addr == TEST_HOST.into() && receiver.port == 4001).then(Vec::new)
+            let is_stalled = receiver.addr == TEST_HOST.into() && receiver.port == 4001;
+            if is_stalled && segment.flags.rst() {
+                sender.send(()).unwrap();
+            }
+            is_stalled.then(Vec::new)
         });
         rig.send(true, syn_from(4001, 7));
         rig.run_ms(10);
@@ -119,6 +124,7 @@ fn stalled_handshake_gives_way_only_at_a_limit() {
         assert!(ping_pong(&mut rig, 3_500), "limit {limit}");
         rig.run_ms(5_000);
         assert_eq!(usage(&mut rig.world, 0), (1 + stalled_after, stalled_after));
+        assert_eq!(resets.len(), usize::from(stalled_after == 0), "limit {limit}");
     }
 }
 

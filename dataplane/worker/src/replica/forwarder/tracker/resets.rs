@@ -115,8 +115,14 @@ impl Tracker {
         // The address of a client without a handshake may be forged, so it gets only one round.
         let change =
             if track.state().is_handshake() { ForwardChange::Ended } else { ForwardChange::Closed };
+        // If only its ACKs were lost, such a client is connected and may be waiting for a greeting.
+        let client_expects = track.expected_by(CLIENT, connection);
+
         track.abort(now_us);
-        let teardowns = self.reset_round(now_us, connection);
+        let mut teardowns = self.reset_round(now_us, connection);
+        if teardowns[CLIENT].probe.is_some() {
+            teardowns[CLIENT].resets[0] = client_expects;
+        }
         self.queue_change(connection.id(), change);
         teardowns
     }
