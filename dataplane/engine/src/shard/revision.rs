@@ -17,6 +17,7 @@
 //! - A forwarded connection that a command terminates remains until its endpoints have been reset.
 //! - A reload keeps the [removed](super::removed) backends and pools that have connections, and
 //!   returns the connections to a backend that is added again.
+//! - A relay survives while its backend holds the connection only as a SYN cookie.
 
 use super::Shard;
 use crate::time::Instant;

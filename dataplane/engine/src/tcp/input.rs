@@ -6,7 +6,8 @@ use crate::tcp::stream::{Event, dispatch};
 use crate::tcp::tcb::{Tcb, TcbFlags};
 use crate::tcp::validate::{RejectReason, Validation, validate};
 use crate::tcp::{
-    Context, State, ack, challenge, ecn, established, inherited, receive, timers, tls, urgent,
+    Context, State, ack, backend_cookie, challenge, ecn, established, inherited, receive, timers,
+    tls, urgent,
 };
 use crate::wire::segment::Segment;
 use crate::wire::tcp::Flags;
@@ -113,6 +114,7 @@ fn other_states(
             report_duplicate(tcb, segment, reason);
             tcb.ack_now();
         }
+        Validation::Reset if backend_cookie::explains_reset(tcb, cx, segment) => {}
         Validation::Reset => {
             cx.shared.counters.resets_received += 1;
             if tls::may_hold_data(tcb, cx) {

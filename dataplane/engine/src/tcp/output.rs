@@ -7,7 +7,9 @@ use crate::tcp::recovery::Frto;
 use crate::tcp::scoreboard::{Controls, Sent};
 use crate::tcp::tcb::{Tcb, TcbFlags};
 use crate::tcp::timers::NEVER;
-use crate::tcp::{Context, State, ack, ecn, gso, inherited, kick, path, receive, transmit};
+use crate::tcp::{
+    Context, State, ack, backend_cookie, ecn, gso, inherited, kick, path, receive, transmit,
+};
 use crate::wire::tcp::Flags;
 
 /// Sends up to `quota` packets and deducts them from `quota`. Returns `true` if the connection has more to send.
@@ -136,6 +138,9 @@ fn retransmit<E: Egress>(
             tcb.set(TcbFlags::CWND_LIMITED);
             break;
         }
+        if sent.seq != tcb.snd_una && backend_cookie::allows_only_first_segment(tcb, cx) {
+            break;
+        }
         // RFC 9293 3.8.6, SHLD-16: if the window has shrunk, send only the head segment beyond its edge, as a probe.
         if sent.seq.ge(tcb.snd_una + tcb.snd_wnd.max(1)) && !tcb.has(TcbFlags::SYN_UNACKED) {
             break;
@@ -193,7 +198,7 @@ fn send_new_data<E: Egress>(
     egress: &mut E,
     quota: &mut u32,
 ) -> bool {
-    if !tcb.state.can_send() {
+    if !tcb.state.can_send() || backend_cookie::allows_only_first_segment(tcb, cx) {
         return false;
     }
     restart_after_idle(tcb, cx);

@@ -7,7 +7,7 @@ use crate::settings::{ServiceKind, Settings, TcpConfig};
 use crate::snapshot::{Reader, Snapshot, SnapshotError, Writer};
 use crate::tcp::stream::{Event, dispatch};
 use crate::tcp::tcb::{Tcb, TcbFlags};
-use crate::tcp::{Context, State, ack, path, recovery, tls};
+use crate::tcp::{Context, State, ack, backend_cookie, path, recovery, tls};
 use crate::time::Instant;
 use crate::tls::TlsFailure;
 
@@ -262,7 +262,8 @@ pub(crate) fn arm_liveness_timer(tcb: &mut Tcb, cx: &Context<'_>) {
     });
     let idle = service.idle_timeout_us.map_or(NEVER, |idle_us| tcb.progress_at.plus_us(idle_us));
     let user = user_timeout_at(tcb, cx.config).unwrap_or(NEVER);
-    tcb.deadlines.liveness = keepalive.min(idle).min(user).min(tls::next_reply_check(tcb, cx));
+    let output = tls::next_reply_check(tcb, cx).min(backend_cookie::next_repeat(tcb, cx));
+    tcb.deadlines.liveness = keepalive.min(idle).min(user).min(output);
 }
 
 /// Handles the keepalive (RFC 9293 3.8.4) and idle timeouts.
@@ -276,6 +277,10 @@ fn keep_alive(tcb: &mut Tcb, cx: &mut Context<'_>) {
     }
 
     tls::reply_if_due(tcb, cx);
+    if backend_cookie::needs_repeated_ack(tcb, cx) {
+        tcb.pure_ack_now();
+    }
+
     // The connection may have been active since the timer was armed, which postpones the deadline.
     arm_liveness_timer(tcb, cx);
     if tcb.deadlines.liveness > cx.now {
