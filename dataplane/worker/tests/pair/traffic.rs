@@ -151,10 +151,10 @@ fn end_reason_is_logged() {
             ServerOrder { pool: 0, server: 0, change: ServerChange::Weight(0), ends: true };
         assert_eq!(world.query(0, |to| Query::Backend(command, to)), [true]);
         // The end is logged after the last round of resets, which this client never confirms.
-        world.run_for(2_000_000);
+        world.run_for(10_000_000);
     };
     assert_eq!(reason(64, &disabled), "server_disabled");
-    assert_eq!(reason(65, &|world, _| world.run_for(5_000_000)), "client_silent");
+    assert_eq!(reason(65, &|world, _| world.run_for(13_000_000)), "client_silent");
 }
 
 #[test]

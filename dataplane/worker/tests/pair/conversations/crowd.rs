@@ -106,6 +106,18 @@ fn lost_resets_are_repeated() {
 }
 
 #[test]
+fn resets_outlast_an_outage_of_the_network() {
+    let (mut rig, sockets) = crowd(|_| ());
+    rig.fault_rate = 1_000;
+    rig.command(0, ServerChange::Weight(0), true);
+    rig.run_ms(8_000);
+    assert_eq!(sockets.borrow().open.len(), 2 * CLIENTS);
+
+    rig.fault_rate = 0;
+    assert!(rig.run_until(2_000, |_| sockets.borrow().open.is_empty()));
+}
+
+#[test]
 fn new_primary_verifies_idle_connections_slowly() {
     let (mut rig, sockets) = crowd(|_| ());
     fail_over(&mut rig, true);

@@ -12,10 +12,10 @@ use super::phase::{Aborted, Phase, Tick};
 use super::probes::{Notice, Probe, QUICK_INTERVAL_US};
 use super::segments::{Disposition, Verdict};
 use super::state::State;
-use super::track::{BACKEND, CLIENT, Confidence, Observed, Track, UNKNOWN};
+use super::track::{BACKEND, CLIENT, Confidence, MAX_WINDOW, Observed, Track, UNKNOWN};
 
-/// How often an endpoint is reset if it never confirms.
-const ROUNDS: u8 = 3;
+/// How often an endpoint is reset if it never confirms. The interval doubles, so that takes 9 s.
+const ROUNDS: u8 = 5;
 /// A SYN cookie tolerates a sequence number that is slightly off, so a probe could reopen the
 /// connection that the RST has just ended. Linux accepts an error of up to 3.
 const COOKIE_MARGIN: u32 = 16;
@@ -51,12 +51,27 @@ impl Track {
 
     /// The first round is missing here, because [`Tracker::next_reset`] schedules it.
     pub fn due_while_aborted(&self, now_us: u64, aborted: &Aborted) -> Option<Notice> {
-        if aborted.rounds == 0 || aborted.reset_at.age_us(now_us) < QUICK_INTERVAL_US {
+        let waited_us = aborted.reset_at.age_us(now_us);
+        if aborted.rounds == 0 || waited_us < QUICK_INTERVAL_US {
             return None;
         }
 
         let is_confirmed = self.endpoints.iter().all(|endpoint| !endpoint.unanswered);
-        Some(if is_confirmed || aborted.rounds >= ROUNDS { Notice::Expire } else { Notice::Reset })
+        if is_confirmed || aborted.rounds >= ROUNDS {
+            return Some(Notice::Expire);
+        }
+        (waited_us >= QUICK_INTERVAL_US << (aborted.rounds - 1)).then_some(Notice::Reset)
+    }
+
+    /// Returns the ACK number of the latest round's probe. Some TCP stacks ignore a stale ACK, but
+    /// reply to one for unsent data (RFC 9293 3.10.7.4), so every second round tries that.
+    fn teardown_ack(&self, side: usize, connection: &ForwardedView<'_>) -> SeqNumber {
+        let may_be_stale = self.sees_backend() && self.confidence != Confidence::Complete;
+        let is_even_round =
+            matches!(self.phase, Phase::Aborted(aborted) if aborted.rounds.is_multiple_of(2));
+
+        let lead = if may_be_stale && is_even_round { MAX_WINDOW } else { 0 };
+        self.probe_ack(side, connection) + lead
     }
 
     fn teardown_for(&self, side: usize, connection: &ForwardedView<'_>) -> Teardown {
@@ -76,7 +91,11 @@ impl Track {
         // A direct backend replies to the client, whose RST then has the exact number.
         let needs_probe =
             side == CLIENT || self.sees_backend() || self.confidence != Confidence::Complete;
-        let probe = Probe { also_with_timestamps: false, ..self.probe_for(side, connection) };
+        let probe = Probe {
+            seq: self.probe_for(side, connection).seq,
+            ack: self.teardown_ack(side, connection),
+            also_with_timestamps: false,
+        };
         Teardown {
             resets: [acked, has_data_in_flight.then_some(sent)],
             probe: needs_probe.then_some(probe),
@@ -166,7 +185,7 @@ impl Tracker {
 
         if flags.rst() {
             // Any other RST may be forged, or a reply to a direct backend.
-            if seq == track.probe_ack(from, connection) {
+            if seq == track.teardown_ack(from, connection) {
                 track.endpoints[from].unanswered = false;
             } else if !track.sees_backend() {
                 verdict.disposition = Disposition::Forward;

@@ -12,7 +12,7 @@
 //! | `Established` | ESTABLISHED, and TRANS while it is probed | `idle_timeout_s`, or unanswered keepalive probes |
 //! | `HalfClosed` | C FIN RCV, S FIN RCV | same as `Established` |
 //! | `Closed` | C FIN + S FIN RCV | one second |
-//! | `Aborted` | none | up to three rounds of [resets](super::resets) |
+//! | `Aborted` | none | up to five rounds of [resets](super::resets) |
 //!
 //! RFC 5382 REQ-5 allows a NAT to drop an idle connection after two hours if it cannot determine whether the endpoints
 //! are alive. The probes determine that, so there is no such timeout.
