@@ -83,8 +83,9 @@ fn forwards_all_clients(plan: &Plan) -> bool {
 }
 
 fn add_clients(plan: &mut Plan, crowd: Crowd, random: &mut Random) {
-    // Without a header, a cookie is lost to the second segment of a request, with or without a proxy.
-    let max_upload = if plan.backends[0].proxy_header { 4_000 } else { 300 };
+    // A second segment provokes a RST from a cookie, which the primary must see in order to drop it.
+    let sees_all_segments = plan.routed.is_none() && !plan.is_direct();
+    let max_upload = if plan.backends[0].proxy_header || sees_all_segments { 4_000 } else { 300 };
     let hosts = plan.hosts.len();
 
     for (index, host) in plan.hosts.iter_mut().enumerate() {

@@ -1,5 +1,6 @@
 //! Connections survive while an overloaded backend holds them only as a SYN cookie.
 
+use engine::seq::SeqNumber;
 use engine::settings::{Keepalive, PoolMode, ProxyHeader};
 use engine::wire::tcp::Flags;
 
@@ -24,9 +25,102 @@ fn full_listen_queue() -> Filter {
     })
 }
 
+/// Like [`full_listen_queue`], but sends the RST. An expired cookie fails for every segment.
+fn resetting_listener(is_expired: bool) -> Filter {
+    let mut expected = None;
+    Box::new(move |segment| {
+        if segment.flow.local.addr != BACKEND.into() {
+            return None;
+        }
+        if segment.flags.syn() {
+            expected = Some(segment.seq + 1);
+            return None;
+        }
+
+        let is_valid = Some(segment.seq) == expected && (!is_expired || segment.payload.is_empty());
+        let reset = packet(segment.flow, Flags::RST, (segment.ack, SeqNumber(0)), &[]);
+        Some(if is_valid || segment.flags.rst() { Vec::new() } else { vec![reset] })
+    })
+}
+
+/// Connects a client without a PROXY header, through `listener`.
+fn connect_to(listener: Filter, mode: PoolMode) -> Rig {
+    let mut config = config(mode, &[BACKEND]);
+    config.pools[0].proxy_header = ProxyHeader::None;
+    let mut rig = Rig::new(1, &config);
+
+    rig.filter = listener;
+    rig.connect();
+    rig.run_ms(20);
+    rig.is_backend_frozen = true;
+    rig
+}
+
+#[test]
+fn request_in_several_segments_waits_for_the_listen_queue() {
+    for mode in [PoolMode::Forward, PoolMode::Relay] {
+        for part_len in [10, 3_000] {
+            let mut rig = connect_to(resetting_listener(false), mode);
+            for pause_ms in [10, 1_500] {
+                rig.client.unsent = vec![b'x'; part_len];
+                rig.run_ms(pause_ms);
+            }
+            rig.client.close();
+            rig.run_ms(100);
+            fail_over(&mut rig, false);
+            rig.run_ms(3_000);
+
+            rig.is_backend_frozen = false;
+            rig.filter = Box::new(|_| None);
+            assert!(rig.run_until(10_000, |rig| rig.backend.got_fin), "{mode:?} {part_len}");
+            assert_eq!(rig.backend.received.len(), 2 * part_len);
+        }
+    }
+}
+
+#[test]
+fn client_is_reset_if_the_backend_rejects_the_first_segment_too() {
+    for mode in [PoolMode::Forward, PoolMode::Relay] {
+        let mut rig = connect_to(resetting_listener(true), mode);
+        rig.client.unsent = vec![b'x'; 3_000];
+        assert!(rig.run_until(1_000, |rig| rig.client.end.is_some()), "{mode:?}");
+    }
+}
+
+#[test]
+fn relay_repeats_the_handshake_for_a_silent_client() {
+    let mut rig = connect_to(resetting_listener(false), PoolMode::Relay);
+    rig.run_ms(2_500);
+
+    let (sender, segments) = crossbeam::channel::unbounded();
+    rig.filter = Box::new(move |segment| {
+        sender.send((segment.flow.local.addr, segment.flags)).unwrap();
+        None
+    });
+    rig.run_ms(4_000);
+    assert_eq!(Vec::from_iter(segments.try_iter()), [(BACKEND.into(), Flags::ACK)]);
+}
+
+#[test]
+fn distance_between_two_cookies_does_not_count_as_data() {
+    let two_cookies: Filter = Box::new(|segment| {
+        if segment.flags != Flags::SYN {
+            return (segment.flow.local.addr == BACKEND.into()).then(Vec::new);
+        }
+        let syn_ack =
+            |cookie| packet(segment.flow, Flags::SYN | Flags::ACK, (cookie, segment.seq + 1), &[]);
+        Some(vec![syn_ack(SeqNumber(5_000_000)), syn_ack(SeqNumber(4_000_000))])
+    });
+    let mut rig = connect_to(two_cookies, PoolMode::Forward);
+
+    rig.client.abort();
+    rig.run_ms(2_000);
+    let downloads = Vec::from_iter(rig.ended_connections().iter().map(|end| end.bytes_out));
+    assert_eq!(downloads, [0]);
+}
+
 #[test]
 fn probes_and_failovers_spare_a_cookie() {
-    // Without a header, a second segment would be reset even without Holdfast.
     let cases = [(ProxyHeader::None, 0), (ProxyHeader::None, 20), (ProxyHeader::V1, 3_000)];
     for (header, request_len) in cases {
         for is_planned in [false, true] {

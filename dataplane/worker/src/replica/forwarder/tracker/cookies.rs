@@ -4,10 +4,14 @@
 //! the connection only by a segment that directly follows the SYN, and responds to any other with a
 //! RST. A probe is such a segment. So are the client's reply to a probe, and any client segment that
 //! follows a PROXY header. None of them may reach a backend that has not shown that it has a socket.
+//!
+//! A client's second segment gets a RST too, but holding it back would delay every large request.
+//! The node withholds that RST instead, and then passes only retransmissions of the first segment.
 
 use engine::shard::{ForwardChange, ForwardedView};
 
 use super::Tracker;
+use super::phase::{Handling, Phase};
 use super::segments::Disposition;
 use super::track::{BACKEND, CLIENT, Observed, Reset, Sight};
 
@@ -49,10 +53,61 @@ impl Tracker {
         [!is_mirrored || is_ending, false]
     }
 
+    /// Returns whether to drop a RST because it may be the response to a segment after the first.
+    /// A backend that has really lost the connection resets the client's retransmission too.
+    #[cold]
+    pub(super) fn withholds_reset(
+        &mut self,
+        reset: &Observed,
+        connection: &ForwardedView<'_>,
+    ) -> bool {
+        let track = &self.tracks[connection.id() as usize];
+        let Phase::Open(open) = track.phase else { return false };
+        let client = track.endpoints[CLIENT];
+
+        // A host without a socket does not set the ACK flag (RFC 9293 3.10.7.2).
+        let is_from_listener = reset.from == BACKEND && !reset.flags.ack();
+        let will_retransmit =
+            client.sent.gt(connection.first_byte()) && client.reset == Reset::None;
+        let has_passed_later_segments = track.sight == Sight::BothDirections
+            && connection.introduced_at().is_none()
+            && open.handling != Handling::CookieRetried;
+
+        let is_withheld = is_from_listener
+            && will_retransmit
+            && has_passed_later_segments
+            && self.may_be_cookie(connection);
+        if is_withheld {
+            self.tracks[connection.id() as usize].phase.set_handling(Handling::CookieRejected);
+        }
+        is_withheld
+    }
+
+    /// Returns what to do with a client's segment after a RST has been withheld.
+    #[cold]
+    fn retry_cookie(
+        &mut self,
+        segment: &Observed,
+        connection: &ForwardedView<'_>,
+    ) -> Option<Disposition> {
+        let (handling, disposition) = if !self.may_be_cookie(connection) {
+            (Handling::Full, None)
+        } else if segment.seq == connection.first_byte() {
+            (Handling::CookieRetried, None)
+        } else if segment.seq == segment.end {
+            (Handling::CookieRetried, Some(Disposition::RepeatHandshake))
+        } else {
+            return Some(Disposition::Drop);
+        };
+
+        self.tracks[connection.id() as usize].phase.set_handling(handling);
+        disposition
+    }
+
     /// Returns what to do instead of forwarding a segment that could fail the cookie's validation.
     #[inline]
     pub(super) fn spare_cookie(
-        &self,
+        &mut self,
         now_us: u64,
         segment: &Observed,
         was_probed: bool,
@@ -68,8 +123,12 @@ impl Tracker {
             return Some(if is_empty { Disposition::RepeatHandshake } else { Disposition::Hold });
         }
 
-        // The previous primary may have sent a probe too.
         let track = &self.tracks[connection.id() as usize];
+        if track.phase.retries_cookie() {
+            return self.retry_cookie(segment, connection);
+        }
+
+        // The previous primary may have sent a probe too.
         let may_be_reply =
             is_empty && (was_probed || track.inherited || track.phase.expects_reply(now_us));
         let is_unsafe =

@@ -36,8 +36,19 @@ pub(super) struct Open {
     pub probed_at: Tick,
     pub unanswered_keepalives: u8,
     pub is_half_closed: bool,
+    pub handling: Handling,
+}
+
+/// How much attention the segments of an open connection need.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Handling {
+    Full,
     /// Common-case segments can be handled by [`Track::advance`](super::Track::advance).
-    pub has_shortcut: bool,
+    Shortcut,
+    /// The backend has rejected a segment, but may still accept its [cookie](super::cookies).
+    CookieRejected,
+    /// The backend has since been sent the client's first segment, and no other.
+    CookieRetried,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -92,7 +103,7 @@ impl Phase {
                 probed_at: Tick::ago(now_us, 2 * REPLY_US),
                 unanswered_keepalives: 0,
                 is_half_closed: state == State::HalfClosed,
-                has_shortcut: false,
+                handling: Handling::Full,
             }),
             State::Aborted => {
                 Phase::Aborted(Aborted { rounds: 0, reset_at: now, was_opening: false })
@@ -103,13 +114,26 @@ impl Phase {
 
     #[inline(always)]
     pub fn has_shortcut(&self) -> bool {
-        matches!(self, Phase::Open(open) if open.has_shortcut)
+        matches!(self, Phase::Open(open) if open.handling == Handling::Shortcut)
     }
 
     #[inline(always)]
     pub fn set_shortcut(&mut self, has_shortcut: bool) {
+        if !self.retries_cookie() {
+            self.set_handling(if has_shortcut { Handling::Shortcut } else { Handling::Full });
+        }
+    }
+
+    #[inline(always)]
+    pub fn retries_cookie(&self) -> bool {
+        use Handling::{CookieRejected, CookieRetried};
+        matches!(self, Phase::Open(Open { handling: CookieRejected | CookieRetried, .. }))
+    }
+
+    #[inline(always)]
+    pub fn set_handling(&mut self, handling: Handling) {
         if let Phase::Open(open) = self {
-            open.has_shortcut = has_shortcut;
+            open.handling = handling;
         }
     }
 

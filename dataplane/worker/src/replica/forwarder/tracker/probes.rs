@@ -239,7 +239,7 @@ impl Track {
                 open.unanswered_keepalives +=
                     u8::from(notice == Notice::Keepalive && allowed[CLIENT]);
                 open.probed_at = Tick::at(now_us);
-                open.has_shortcut = false;
+                self.phase.set_shortcut(false);
             }
             _ => return [None; 2],
         }

@@ -96,6 +96,10 @@ impl Tracker {
         segment: &Segment<'_>,
         connection: &ForwardedView<'_>,
     ) -> Verdict {
+        if observed.flags.rst() && self.withholds_reset(&observed, connection) {
+            return Disposition::Drop.into();
+        }
+
         let id = connection.id();
         let track = &mut self.tracks[id as usize];
         let uploaded = connection.reported().bytes_in.saturating_add_signed(track.bytes[BACKEND]);

@@ -464,6 +464,12 @@ impl Track {
     fn learn(&mut self, segment: &Observed) -> bool {
         let from = segment.from;
         let to = 1 - segment.from;
+        if from == CLIENT && self.backend_has_sent_only_syns() {
+            // The ACK tells which SYN-ACK the client has accepted, and covers no data.
+            self.endpoints[CLIENT].acked = segment.ack;
+            self.endpoints[BACKEND].sent = segment.ack;
+        }
+
         let receiver = self.endpoints[to];
         self.acknowledge(from, segment.ack);
         self.endpoints[from].sent = segment.end;
@@ -473,6 +479,11 @@ impl Track {
             self.endpoints[to].sent = receiver.sent.max(segment.ack);
         }
         true
+    }
+
+    fn backend_has_sent_only_syns(&self) -> bool {
+        let backend = self.endpoints[BACKEND];
+        self.state().is_handshake() && backend.seen && backend.sent == self.endpoints[CLIENT].acked
     }
 
     /// Tracks a direct connection. Only client segments are visible, so their SEQ or ACK number must be continuous.
