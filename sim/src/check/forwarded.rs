@@ -38,6 +38,15 @@ struct Pair {
 }
 
 impl Pair {
+    /// Returns whether a packet is the PROXY header, or a bare ACK at the client's first byte.
+    fn is_end_of_handshake(&self, packet: &Raw<'_>) -> bool {
+        let payload = packet.payload();
+        packet.is_valid
+            && !packet.has(flags::FIN)
+            && packet.seq().wrapping_add(payload.len() as u32) == self.first
+            && (payload.is_empty() || payload == self.header.as_bytes())
+    }
+
     fn is_alive(&self) -> bool {
         self.established && !self.closing
     }
@@ -149,16 +158,13 @@ impl Forwarded {
         self.record_close(&packet, packet.endpoints);
         let (from, to) = packet.endpoints;
         if let Some(client) = self.clients.get(&packet.endpoints) {
-            let is_proxy_header = self.pairs.get(client).is_some_and(|pair| {
-                let header = pair.header.as_bytes();
-                let seq = pair.first.wrapping_sub(header.len() as u32);
-                packet.is_valid && (packet.seq(), packet.payload()) == (seq, header)
-            });
+            let repeats_handshake =
+                self.pairs.get(client).is_some_and(|pair| pair.is_end_of_handshake(&packet));
             let was_received = self.received.contains(&(*client, content));
             if let Some(pair) = self.pairs.get_mut(client) {
                 pair.established |= was_received && pair.responded;
             }
-            return if was_received || is_proxy_header || packet.is_probe_or_reset() {
+            return if was_received || repeats_handshake || packet.is_probe_or_reset() {
                 Ok(true)
             } else {
                 Err("backend received a packet that its client did not send".to_owned())
