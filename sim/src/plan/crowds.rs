@@ -24,7 +24,7 @@ const FAULTS_END_NS: u64 = 6 * S;
 pub enum Crowd {
     /// The primary changes while the backends hold the connections only as SYN cookies.
     Cookies,
-    /// The primary changes while the connections are idle. No receive ring may overflow.
+    /// The primary changes while the connections are idle. Its probes must be paced.
     Failover,
     /// The first backend is disabled, or replaced as the writer. All its connections must be reset.
     Reset,

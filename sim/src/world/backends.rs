@@ -35,6 +35,8 @@ pub(super) struct Backends {
     unreachable_until_ns: u64,
     /// Whether an operator has changed a backend's weight.
     is_reweighted: bool,
+    /// The clients of a crowd that have just received a segment, and when.
+    contacted: BTreeMap<AddrPort, u64>,
     writer: Option<writer::Writer>,
     /// The backends and sources of the connections that sent their FIN to the writer.
     finished: BTreeSet<(usize, AddrPort)>,
@@ -66,6 +68,7 @@ impl Backends {
             outages: Vec::new(),
             unreachable_until_ns: 0,
             is_reweighted: false,
+            contacted: BTreeMap::new(),
             writer: None,
             finished: BTreeSet::new(),
             commands: BTreeMap::new(),

@@ -12,7 +12,7 @@ use crate::host::work::JobResult;
 use crate::net::{Direction, Frame, Station};
 use crate::node::trigger::Halt;
 use crate::node::{Outcome, Process};
-use crate::plan::{Crowd, VMAC, is_vip};
+use crate::plan::{VMAC, is_vip};
 use crate::time::MS;
 use crate::wire::Header;
 
@@ -92,6 +92,7 @@ impl World {
                             &frame.bytes,
                         );
                     }
+                    self.check_crowd_is_paced(&frame)?;
                     self.host_due_ns[host] = self.now_ns;
                     ""
                 }
@@ -99,7 +100,7 @@ impl World {
                 Station::Lan(index) if self.lacks_route(index, &frame) => "  (no route)",
                 Station::Lan(index) if self.forward_in_kernel(index, &frame)? => continue,
                 Station::Lan(index) | Station::Link(index) | Station::SecondLink(index) => {
-                    self.deliver_to_node(location, index, &frame)?
+                    self.deliver_to_node(location, index, &frame)
                 }
             };
             let note = if frame.damaged { "  (damaged)" } else { note };
@@ -123,13 +124,8 @@ impl World {
             && Header::read(&frame.bytes).is_some_and(|header| is_vip(header.destination.0))
     }
 
-    fn deliver_to_node(
-        &mut self,
-        location: Station,
-        index: usize,
-        frame: &Frame,
-    ) -> Result<&'static str, String> {
-        let Some(run) = &self.nodes[index].process else { return Ok("  (dead)") };
+    fn deliver_to_node(&mut self, location: Station, index: usize, frame: &Frame) -> &'static str {
+        let Some(run) = &self.nodes[index].process else { return "  (dead)" };
         // The NICs of a paused node keep filling their receive rings.
         let nic = match location.on_link() {
             Some((link, _)) => &run.links[link.index()],
@@ -137,17 +133,12 @@ impl World {
         };
         if !nic.deliver(frame) {
             self.coverage.count("frames", "dropped: NIC receive ring full");
-            if self.plan.crowd == Some(Crowd::Failover) {
-                return Err(format!(
-                    "node {index}: the receive ring overflowed although the clients are idle"
-                ));
-            }
-            return Ok("  (ring full)");
+            return "  (ring full)";
         }
         if matches!(location, Station::Lan(_)) {
             self.record_received(index, frame);
         }
-        Ok("")
+        ""
     }
 
     fn record_received(&mut self, index: usize, frame: &Frame) {
