@@ -23,7 +23,7 @@ fn one_command_on_each_machine_makes_a_pair() {
     }
     let file = lab.read("a/node.toml");
     let text = String::from_utf8_lossy(&file);
-    assert!(text.contains("size = \"large\"") && text.contains("detection_timeout_ms = 500"));
+    assert!(text.contains("size = \"large\"") && text.contains("detection_timeout_ms = 300"));
     assert!(
         error("a", &format!("{init} 10.77.0.21")).contains("already exists")
             && lab.read("a/node.toml") == file

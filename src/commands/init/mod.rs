@@ -24,6 +24,9 @@ use crate::{
 };
 
 const VOTER_PORT: u16 = 7500;
+/// With this timeout, a takeover ends before Linux retransmits for the second time. A pair without
+/// a witness keeps the longer default, because a false takeover could give it two primaries.
+const TIMEOUT_WITH_WITNESS_MS: u32 = 300;
 
 /// The contents of this machine's file.
 enum Draft {
@@ -181,7 +184,8 @@ fn first_node(args: &InitArgs, topology: &Topology) -> anyhow::Result<String> {
     } else {
         ""
     };
-    let timeout = Host::DETECTION_TIMEOUT_MS;
+    let timeout =
+        if args.witness.is_some() { TIMEOUT_WITH_WITNESS_MS } else { Host::DETECTION_TIMEOUT_MS };
     let forward = !args.relay;
 
     writeln!(io::stdout(), "This machine's address is {own}.")?;
