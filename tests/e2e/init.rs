@@ -36,6 +36,9 @@ fn one_command_on_each_machine_makes_a_pair() {
     }
     assert_eq!(lab.sh("stat -c %a ?/*.toml | uniq"), "600");
 
+    // Other labs start their nodes on the same cores, and a stall would cause a warning.
+    lab.sh("sed -i 's/^detection_timeout_ms = 300/detection_timeout_ms = 500/' ?/node.toml");
+
     let _witness =
         lab.spawn_on("w", "witness", "exec nice -n -20 holdfast witness -c w/witness.toml");
     let [first, _second] = ["a", "b"].map(|it| {
