@@ -465,7 +465,7 @@ impl Track {
         let from = segment.from;
         let to = 1 - segment.from;
         if from == CLIENT && self.backend_has_sent_only_syns() {
-            // The ACK tells which SYN-ACK the client has accepted, and covers no data.
+            // The ACK identifies the SYN-ACK that the client has accepted, and covers no data.
             self.endpoints[CLIENT].acked = segment.ack;
             self.endpoints[BACKEND].sent = segment.ack;
         }
