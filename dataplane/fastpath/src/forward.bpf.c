@@ -352,6 +352,14 @@ static __always_inline bool sample(struct record *record, const int side, const 
     if (packet->tcp.fin || READ_ONCE(record->marks) & CLOSING << side ||
         (!side && packet->payload_len && first_byte - 1 - seq < HEADER_SPACE))
         return false;
+
+    // A backend that has neither sent nor acknowledged data may hold only a SYN cookie, which the client's reply to a
+    // probe would fail.
+    union progress silent = {.acked = first_byte, .sent = latest.acked};
+
+    if (!side && !packet->payload_len && seq != first_byte && READ_ONCE(record->progress[1].word) == silent.word)
+        return false;
+
     __u64 previous = __sync_lock_test_and_set(&record->progress[side].word, latest.word);
     __sync_fetch_and_or(&record->marks, UNREAD << side);
     return !((previous ^ latest.word) & QUADRANTS);

@@ -186,12 +186,13 @@ fn program_agrees_with_the_model() {
             let progress =
                 [Progress { acked: first, sent: second }, Progress { acked: second, sent: first }];
             let inserts = !random.one_in(5);
+            let first_byte = second + random.pick(&[0, 100]);
             for record in records {
                 assert!(!record.is_live() || record.remove());
                 if inserts && id < RECORDS / 2 {
                     record.insert(flows.each_ref(), progress);
                 } else if inserts {
-                    record.mirror(flows.each_ref(), progress, second + 100);
+                    record.mirror(flows.each_ref(), progress, first_byte);
                 }
             }
         } else if random.one_in(20) {

@@ -79,10 +79,18 @@ impl Segment {
     fn sample(&self, record: Record<'_>, side: usize) -> Option<()> {
         let marks =
             record.words[MARKS].fetch_or(if self.is_fin { CLOSING << side } else { 0 }, Relaxed);
-        let header = SeqNumber(split(marks)[1]) - HEADER_SPACE;
+        let first_byte = SeqNumber(split(marks)[1]);
+        let header = first_byte - HEADER_SPACE;
         let is_early =
             side == 0 && self.payload_len > 0 && self.seq.in_window(header, HEADER_SPACE);
         (!self.is_fin && marks & CLOSING << side == 0 && !is_early).then_some(())?;
+
+        let is_backend_silent =
+            record.progress()[1] == Progress { acked: first_byte, sent: self.ack };
+        if side == 0 && self.payload_len == 0 && self.seq != first_byte && is_backend_silent {
+            return None;
+        }
+
         let latest = Progress { acked: self.ack, sent: self.seq + self.payload_len }.to_word();
         let previous = record.words[PROGRESS + side].swap(latest, Relaxed);
         record.words[MARKS].fetch_or(UNREAD << side, Relaxed);

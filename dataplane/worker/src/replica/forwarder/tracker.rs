@@ -269,7 +269,7 @@ impl Tracker {
         notice: Notice,
         connection: &ForwardedView<'_>,
     ) -> [Option<Probe>; 2] {
-        let allowed = self.may_probe(now_us, connection);
-        self.tracks[connection.id() as usize].probe(now_us, notice, allowed, connection)
+        let may_probe_backend = self.may_probe_backend(connection);
+        self.tracks[connection.id() as usize].probe(now_us, notice, may_probe_backend, connection)
     }
 }

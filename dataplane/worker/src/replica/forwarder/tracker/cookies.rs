@@ -36,21 +36,10 @@ impl Tracker {
             && !self.backend_has_socket(connection)
     }
 
-    /// Returns whether the client and the backend may be probed.
-    pub(super) fn may_probe(&self, now_us: u64, connection: &ForwardedView<'_>) -> [bool; 2] {
+    pub(super) fn may_probe_backend(&self, connection: &ForwardedView<'_>) -> bool {
         let track = &self.tracks[connection.id() as usize];
         let has_reset = track.endpoints.iter().any(|endpoint| endpoint.reset != Reset::None);
-        if has_reset || !self.may_be_cookie(connection) {
-            return [true; 2];
-        }
-
-        // In routed mode, a kernel passes the client's reply to the backend unchanged. That is
-        // acceptable only if the connection is about to be replaced or to time out.
-        let is_mirrored = track.sight == Sight::Samples && connection.introduced_at().is_none();
-        let idle_us = track.phase.idle_us(now_us);
-        let is_ending = self.holds_syn(connection.id())
-            || connection.idle_timeout_us().is_some_and(|max_us| idle_us > max_us);
-        [!is_mirrored || is_ending, false]
+        has_reset || !self.may_be_cookie(connection)
     }
 
     /// Returns whether to drop a RST because it may be the response to a segment after the first.

@@ -221,12 +221,12 @@ impl Track {
         }
     }
 
-    /// Records that the endpoints are being probed as far as `allowed`, and returns their probes.
+    /// Records that the endpoints are being probed, and returns their probes.
     pub fn probe(
         &mut self,
         now_us: u64,
         notice: Notice,
-        mut allowed: [bool; 2],
+        may_probe_backend: bool,
         connection: &ForwardedView<'_>,
     ) -> [Option<Probe>; 2] {
         match &mut self.phase {
@@ -236,8 +236,7 @@ impl Track {
                 self.start_quick_probes(now_us);
             }
             Phase::Open(open) => {
-                open.unanswered_keepalives +=
-                    u8::from(notice == Notice::Keepalive && allowed[CLIENT]);
+                open.unanswered_keepalives += u8::from(notice == Notice::Keepalive);
                 open.probed_at = Tick::at(now_us);
                 self.phase.set_shortcut(false);
             }
@@ -251,12 +250,15 @@ impl Track {
 
         // A direct backend that has closed would reply with a RST, which would end the client's
         // TIME-WAIT.
-        allowed[BACKEND] &= self.state() != State::SynReceived
+        let probes_backend = may_probe_backend
+            && self.state() != State::SynReceived
             && (self.sees_backend() || self.state() == State::Established);
-        let probes =
-            [CLIENT, BACKEND].map(|side| allowed[side].then(|| self.probe_for(side, connection)));
-        self.endpoints[CLIENT].unanswered = allowed[CLIENT];
-        self.endpoints[BACKEND].unanswered = allowed[BACKEND] && self.sees_backend();
+        let probes = [
+            Some(self.probe_for(CLIENT, connection)),
+            probes_backend.then(|| self.probe_for(BACKEND, connection)),
+        ];
+        self.endpoints[CLIENT].unanswered = true;
+        self.endpoints[BACKEND].unanswered = probes_backend && self.sees_backend();
         probes
     }
 
