@@ -18,6 +18,7 @@
 //! - A reload keeps the [removed](super::removed) backends and pools that have connections, and
 //!   returns the connections to a backend that is added again.
 //! - A relay survives while its backend holds the connection only as a SYN cookie.
+//! - The node's own [frame loss](super::frame_loss) extends the connect timeout of a relay.
 
 use super::Shard;
 use crate::time::Instant;
@@ -42,6 +43,7 @@ impl Shard {
         self.relays().reassign_sources();
         if revision < 2 {
             self.forwarding.end_waits();
+            self.shared.frame_loss_at = None;
         }
     }
 }

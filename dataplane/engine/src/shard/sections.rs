@@ -15,6 +15,7 @@ use crate::group::{restore_writers, save_writers};
 use crate::pool::{restore_removed, save_removed};
 use crate::snapshot::{Reader, SnapshotError, Writer};
 use crate::tcp::tcb::TcbFlags;
+use crate::time::Instant;
 
 /// The section that holds the nonzero counters that the base format lacks, by name.
 const COUNTERS: u16 = 1;
@@ -44,6 +45,8 @@ const PAUSED: u16 = 13;
 const QUEUED: u16 = 14;
 /// The section that holds the removed backends of each pool.
 const REMOVED_BACKENDS: u16 = 15;
+/// The section that holds the time of the last [frame loss](super::frame_loss).
+const FRAME_LOSS: u16 = 16;
 
 impl Shard {
     pub(super) fn save_sections(&self, out: &mut Writer<'_>) {
@@ -58,6 +61,9 @@ impl Shard {
         save_section(PAUSED, out, |out| self.forwarding.save_paused(out));
         save_section(QUEUED, out, |out| self.forwarding.queued.save(out));
         save_section(REMOVED_BACKENDS, out, |out| save_removed(&self.pools, out));
+        if let Some(at) = self.shared.frame_loss_at {
+            save_section(FRAME_LOSS, out, |out| out.u64(at.as_micros()));
+        }
         if self.revision() > 0 {
             save_section(REVISION, out, |out| out.u8(self.revision()));
         }
@@ -88,6 +94,10 @@ impl Shard {
                 PAUSED => self.forwarding.restore_paused(&mut Reader::new(body))?,
                 QUEUED => self.forwarding.queued.restore(&mut Reader::new(body))?,
                 REMOVED_BACKENDS => restore_removed(&mut self.pools, &mut Reader::new(body))?,
+                FRAME_LOSS => {
+                    let at_us = Reader::new(body).u64("time of frame loss")?;
+                    self.shared.frame_loss_at = Some(Instant::from_micros(at_us));
+                }
                 _ => {}
             }
         }

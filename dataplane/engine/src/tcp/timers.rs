@@ -4,6 +4,7 @@
 use crate::buffer::Chain;
 use crate::service::ServiceState;
 use crate::settings::{ServiceKind, Settings, TcpConfig};
+use crate::shard::{LOSS_RECOVERY_US, MAX_EXCUSED_US};
 use crate::snapshot::{Reader, Snapshot, SnapshotError, Writer};
 use crate::tcp::stream::{Event, dispatch};
 use crate::tcp::tcb::{Tcb, TcbFlags};
@@ -133,12 +134,27 @@ fn fire_service_timer(tcb: &mut Tcb, service: &mut ServiceState, cx: &mut Contex
     if expired_in_outage && tcb.state == State::SynSent {
         // The kick has just retransmitted the SYN to the backend, so allow time for a reply.
         tcb.deadlines.service = cx.now.plus_us(cx.config.tcp.initial_rto_us);
+    } else if tcb.state == State::SynSent && is_excused_by_frame_loss(tcb, service, cx) {
+        // The retransmission timer has backed off, and could miss the end of the overload.
+        tcb.set(TcbFlags::KICK);
+        tcb.deadlines.service = cx.now.plus_us(cx.config.tcp.initial_rto_us);
     } else if tcb.has(TcbFlags::HANDSHAKING) {
         tls::fail(tcb, cx, TlsFailure::Timeout);
     } else if tcb.state != State::Closed || matches!(service, ServiceState::Relay(_)) {
         // The closed client of a relay may still be waiting for a backend.
         dispatch(Event::Timer, tcb, service, cx, &[]);
     }
+}
+
+/// Returns whether a relay's connect timeout is extended because the node may have dropped the reply.
+#[cold]
+fn is_excused_by_frame_loss(tcb: &Tcb, service: &ServiceState, cx: &Context<'_>) -> bool {
+    let ServiceState::Relay(relay) = service else { return false };
+    let pool = relay.pool().and_then(|pool| cx.config.pools.get(pool));
+    let max_us = pool.map_or(0, |pool| pool.connect_timeout_us) + MAX_EXCUSED_US;
+
+    cx.shared.frame_loss_at.is_some_and(|at| cx.now.since_us(at) < LOSS_RECOVERY_US)
+        && cx.now.since_us(tcb.opened_at) < max_us
 }
 
 /// Handles a retransmission timeout (RFC 6298 5.4 to 5.6, RFC 5681 3.1).

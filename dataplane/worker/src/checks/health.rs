@@ -1,8 +1,9 @@
 //! Derives the health of a backend from consecutive check results.
 
+use engine::shard::MAX_EXCUSED_US;
+
 use super::config::PoolCheck;
 use super::fault::Fault;
-use crate::monitor::loss::MAX_EXCUSED_US;
 
 /// A backend is erratic if a new result lasts for no more than this number of checks.
 const BRIEF_STREAK: u8 = 2;

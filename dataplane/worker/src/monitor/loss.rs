@@ -3,10 +3,6 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-/// How long timeouts are attributed to this node's own frame loss. After that, they count again, so
-/// that a permanently overloaded node still detects a dead backend.
-pub(crate) const MAX_EXCUSED_US: u64 = 10_000_000;
-
 /// One observer's handle to the node's record of frames that were lost to overload. Each worker
 /// has a clone, and so does the thread that reads the NIC's counters.
 #[derive(Clone, Debug, Default)]

@@ -130,9 +130,15 @@ fn stalled_handshake_gives_way_only_at_a_limit() {
 
 #[test]
 fn own_frame_loss_extends_the_connect_timeout_for_a_limited_time() {
-    for (overload_s, is_served) in [(8, true), (17, false)] {
-        let mut rig = Rig::new(1, &config(PoolMode::Forward, &[BACKEND]));
-        rig.filter = Box::new(|segment| (segment.flags == Flags::SYN).then(Vec::new));
+    let cases = [
+        (PoolMode::Forward, 8, true),
+        (PoolMode::Forward, 17, false),
+        (PoolMode::Relay, 8, true),
+        (PoolMode::Relay, 17, false),
+    ];
+    for (mode, overload_s, is_served) in cases {
+        let mut rig = Rig::new(1, &config(mode, &[BACKEND]));
+        rig.filter = Box::new(|segment| (segment.flow.local.addr == BACKEND.into()).then(Vec::new));
         rig.connect();
         for dropped in 1..=2 * overload_s {
             rig.world.nodes[0].frame_loss.observe(dropped);
@@ -140,6 +146,6 @@ fn own_frame_loss_extends_the_connect_timeout_for_a_limited_time() {
         }
 
         rig.filter = Box::new(|_| None);
-        assert_eq!(ping_pong(&mut rig, 3_000), is_served, "{overload_s} s");
+        assert_eq!(ping_pong(&mut rig, 3_000), is_served, "{mode:?}, {overload_s} s");
     }
 }

@@ -4,7 +4,9 @@ use std::collections::VecDeque;
 
 use arrayvec::ArrayVec;
 use engine::seq::SeqNumber;
-use engine::shard::{FollowUp, ForwardChange, ForwardedView, Origin, Shard};
+use engine::shard::{
+    FollowUp, ForwardChange, ForwardedView, LOSS_RECOVERY_US, MAX_EXCUSED_US, Origin, Shard,
+};
 use engine::wire::segment::Segment;
 use engine::wire::tcp::Flags;
 use engine::wire::{Checksums, edit, ipv6};
@@ -14,7 +16,6 @@ use super::probes::Notice;
 use super::state::State;
 use super::track::{CLIENT, Confidence, Track};
 use super::{Disposition, Tracker};
-use crate::monitor::loss::MAX_EXCUSED_US;
 
 const MAX_COPIES: usize = 1024;
 const MAX_CHALLENGED: usize = 64;
@@ -22,8 +23,6 @@ const MAX_CHALLENGED: usize = 64;
 const COPY_BYTES: usize = ipv6::HEADER_LEN + 60;
 /// The SYN retransmission interval (RFC 6298 2.1).
 const RETRANSMIT_US: u64 = 1_000_000;
-/// How long after this node's last frame loss a connect timeout counts again. It allows two SYNs.
-const RECOVERY_US: u64 = 3 * RETRANSMIT_US;
 /// How long a challenged SYN waits for the older connection to end.
 const CHALLENGE_US: u64 = 2_000_000;
 /// After this many replies from older connections, a SYN is retransmitted only by its timer.
@@ -311,7 +310,7 @@ impl Tracker {
         let Some(opening) = self.opening(id) else { return };
 
         // This node may have dropped the backend's reply.
-        let is_excused = since_loss_us < RECOVERY_US
+        let is_excused = since_loss_us < LOSS_RECOVERY_US
             && opening.waiting_since.age_us(now_us)
                 < connection.connect_timeout_us() + MAX_EXCUSED_US;
 
