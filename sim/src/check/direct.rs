@@ -4,6 +4,8 @@
 //! backend that holds only a SYN cookie would reset any other.
 //!
 //! A connection keeps its backend until the client closes or resets it.
+//!
+//! The backend's ACKs bypass the nodes, so a probe must not acknowledge the client's data, unless earlier ones failed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +22,11 @@ pub struct Direct {
     received: BTreeSet<(Endpoints, u64)>,
     /// The sequence number that follows each SYN.
     first_bytes: BTreeSet<(Endpoints, u32)>,
+    /// The sequence number that follows each segment with data.
+    data_ends: BTreeSet<(Endpoints, u32)>,
     bare_acks: BTreeSet<BareAck>,
+    /// The connections whose clients have been probed.
+    probed: BTreeSet<Endpoints>,
     /// The backend of each established connection.
     backends: BTreeMap<Endpoints, [u8; 6]>,
 }
@@ -57,6 +63,9 @@ impl Direct {
             self.bare_acks.extend(BareAck::of(frame));
             if packet.is_syn() {
                 self.first_bytes.insert((packet.endpoints, packet.seq().wrapping_add(1)));
+            } else if packet.is_valid && !packet.payload().is_empty() {
+                let end = packet.seq().wrapping_add(packet.payload().len() as u32);
+                self.data_ends.insert((packet.endpoints, end));
             }
         }
     }
@@ -79,7 +88,7 @@ impl Direct {
                 .to_owned());
         }
         let Some(backend) = frame.first_chunk().filter(|_| is_vip(packet.endpoints.1.0)) else {
-            return Ok(true);
+            return self.check_first_probe(&packet).map(|()| true);
         };
         if self.backends.get(&packet.endpoints).is_some_and(|known| known != backend) {
             return Err("direct connection moved to a different backend".to_owned());
@@ -90,6 +99,19 @@ impl Direct {
             self.backends.insert(packet.endpoints, *backend);
         }
         Ok(true)
+    }
+
+    fn check_first_probe(&mut self, packet: &Raw<'_>) -> Result<(), String> {
+        let (vip, client) = packet.endpoints;
+        let endpoints = (client, vip);
+        if packet.has(flags::RST) || !self.probed.insert(endpoints) {
+            return Ok(());
+        }
+
+        if self.data_ends.contains(&(endpoints, packet.ack())) {
+            return Err("probe acknowledges data that a direct backend may lack".to_owned());
+        }
+        Ok(())
     }
 }
 

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use engine::seq::SeqNumber;
-use engine::shard::Shard;
+use engine::shard::{Shard, Why};
 use engine::wire::ethernet::Mac;
 use worker::flow_cache::FlowCache;
 
@@ -69,8 +69,11 @@ impl Kernel {
         for shard in shards {
             for id in 0..shard.forwarded_places().0 as u32 {
                 let Some(connection) = shard.forwarded(id) else { continue };
-                connections += 1;
                 let total = shard.forwarded_total(id);
+                // A terminated connection stays in its shard only to be reset.
+                let is_aborted = connection.is_closed() && total.why == Why::Ordered;
+                connections += usize::from(!is_aborted);
+
                 // The last number may acknowledge a FIN, and zero means that it is unknown.
                 let uploaded = total.acked[1] - connection.first_byte() - 1;
                 if total.acked[1] != SeqNumber(0) && total.bytes_in < uploaded.max(0) as u64 {
