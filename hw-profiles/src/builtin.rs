@@ -76,7 +76,8 @@ pub fn for_card(id: PciId) -> Option<&'static str> {
     names().find(|name| load(name, None).is_ok_and(|profile| profile.pci_ids.contains(&id)))
 }
 
-/// Loads the profile `name` and overrides its keys with those in `override_file`.
+/// Loads the profile `name` and overrides its keys with those in `override_file`. The name of a driver, such as
+/// `net_tap`, selects its profile too.
 pub fn load(name: &str, override_file: Option<&Path>) -> Result<Profile, ProfileError> {
     load_with_warnings(name, override_file, &mut Vec::new())
 }
@@ -97,9 +98,11 @@ pub fn load_with_warnings(
 
 /// Like [`load`], but takes the overrides as TOML text and a source name for error messages.
 pub fn load_text(name: &str, overrides: Option<(&str, &str)>) -> Result<Profile, ProfileError> {
+    let has_driver = |known| load(known, None).is_ok_and(|profile| profile.device.driver == name);
     let &(_, inherited, own) = BUILTIN
         .iter()
         .find(|(known, ..)| *known == name)
+        .or_else(|| BUILTIN.iter().find(|(known, ..)| has_driver(known)))
         .ok_or_else(|| ProfileError::UnknownName { name: name.to_owned() })?;
     let (text, source_name) = overrides.unwrap_or(("", name));
     let profile =
