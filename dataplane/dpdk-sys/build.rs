@@ -8,7 +8,7 @@ use std::process::{Command, exit};
 const MIN_VERSION: &str = "22.11";
 
 fn main() {
-    for path in ["build.rs", "csrc/shim.h", "csrc/shim.c"] {
+    for path in ["build.rs", "csrc/shim.h", "csrc/shim.c", "csrc/bond.c"] {
         println!("cargo:rerun-if-changed={path}");
     }
     for variable in ["PKG_CONFIG_PATH", "PKG_CONFIG", "LIBCLANG_PATH"] {
@@ -21,6 +21,8 @@ fn main() {
     let cflags = pkg_config(&["--cflags", "libdpdk"]);
     compile_shim(&cflags);
     bind(&cflags);
+    // pkg-config omits the drivers, but this one has its own API.
+    println!("cargo:rustc-link-lib=dylib=rte_net_bond");
     link(&pkg_config(&["--libs", "libdpdk"]));
 }
 
@@ -51,12 +53,16 @@ fn fail(what: &str) -> ! {
 
 fn compile_shim(cflags: &[String]) {
     let mut build = cc::Build::new();
-    build.file("csrc/shim.c").warnings(true).opt_level(3).define("_GNU_SOURCE", None);
+    build
+        .files(["csrc/shim.c", "csrc/bond.c"])
+        .warnings(true)
+        .opt_level(3)
+        .define("_GNU_SOURCE", None);
     for flag in cflags {
         build.flag(flag);
     }
     if let Err(error) = build.try_compile("dpdk_shim") {
-        fail(&format!("cannot compile csrc/shim.c: {error}"));
+        fail(&format!("cannot compile the files in csrc: {error}"));
     }
 }
 

@@ -44,6 +44,12 @@ int shim_log_to(shim_log_sink sink);
 
 int shim_errno(void);
 
+/* Creates a bond on the NUMA node of a future member. Returns a negative value on failure. */
+int shim_bond_create(const char *name, bool is_lacp, uint16_t member);
+int shim_bond_add(uint16_t bond, uint16_t member);
+/* Returns whether the bond transmits on the member. */
+bool shim_bond_is_active(uint16_t bond, uint16_t member);
+
 /* Reads the link state without waiting. An unknown speed is reported as 0. Returns 0 or a negative errno. */
 int shim_link(uint16_t port, bool *up, uint32_t *speed_mbps);
 

@@ -54,8 +54,8 @@ pub use heap::map_large_allocations;
 pub use mbuf::{ChecksumStatus, Mbuf, TxChecksum, free_burst};
 pub use mempool::{Mempool, MempoolConfig};
 pub use port::{
-    Link, LongFrames, MacFilter, Offloads, Port, PortConfig, QueueCounters, QueuePair, RxQueue,
-    Stats, Steering, TxQueue,
+    BondMember, BondMode, Link, LongFrames, MacFilter, Offloads, Port, PortConfig, QueueCounters,
+    QueuePair, RxQueue, Stats, Steering, TxQueue, vlan,
 };
 pub use shared::map_shared;
 pub use system::KERNEL_DRIVERS;

@@ -60,7 +60,7 @@ fn occupy_realtime_signals() {
     }
 }
 
-fn c_string(text: &str) -> Result<CString, PortError> {
+pub(super) fn c_string(text: &str) -> Result<CString, PortError> {
     CString::new(text)
         .map_err(|_| PortError::InvalidName { device: text.escape_debug().to_string() })
 }

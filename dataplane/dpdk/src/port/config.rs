@@ -169,7 +169,8 @@ pub(super) fn configure(
     try_step(device, "configuration", || unsafe {
         sys::rte_eth_dev_configure(open.id, config.queues, config.queues, &conf)
     })?;
-    if u32::from(config.mtu) <= max_mtu {
+    // A bond sets its members' MTU when it starts them.
+    if u32::from(config.mtu) <= max_mtu && open.bond.is_none() {
         set_mtu(open, config)?;
     }
     set_up_queues(open, config, pool)?;

@@ -33,7 +33,21 @@ impl LongFrames {
         device: &str,
         users: u16,
     ) -> Result<Self, MempoolError> {
-        Self::create(eal, "long", device, Self::configs(profile, users, Self::held(profile)))
+        Self::named(eal, "long", profile, device, users)
+    }
+
+    /// Like [`new`](Self::new), for a further port. `name` must be unique in the process.
+    ///
+    /// # Errors
+    /// Fails if EAL has too little memory.
+    pub fn named(
+        eal: &Eal,
+        name: &str,
+        profile: &Profile,
+        device: &str,
+        users: u16,
+    ) -> Result<Self, MempoolError> {
+        Self::create(eal, name, device, Self::configs(profile, users, Self::held(profile)))
     }
 
     #[must_use]

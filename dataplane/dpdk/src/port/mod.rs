@@ -1,6 +1,7 @@
 //! Opens, configures and starts devices. A device is closed once its port and all its queues have been dropped.
 
 mod attach;
+mod bond;
 mod config;
 mod gso;
 mod interrupt;
@@ -10,7 +11,7 @@ mod rss;
 mod socket;
 mod stats;
 mod steering;
-mod vlan;
+pub mod vlan;
 
 use std::ffi::CStr;
 use std::marker::PhantomData;
@@ -28,6 +29,7 @@ use interrupt::Interrupt;
 use quirks::{Quirks, driver_name};
 use socket::Interface;
 
+pub use bond::{BondMember, BondMode};
 pub use config::{Offloads, PortConfig};
 pub use gso::LongFrames;
 pub use queue::{QueueCounters, QueuePair, RxQueue, TxQueue};
@@ -82,6 +84,7 @@ struct OpenPort {
     id: u16,
     started: AtomicBool,
     detach: bool,
+    bond: Option<bond::Bond>,
 }
 
 static IN_USE: [AtomicBool; sys::RTE_MAX_ETHPORTS as usize] =
@@ -147,29 +150,34 @@ impl Port {
         steering: Option<Steering>,
         interrupts: bool,
     ) -> Result<Self, PortError> {
-        let mut port = match config.name().starts_with(hw_profiles::PACKET_SOCKET) {
-            true => Self::open_interface(config, pool, long, steering)?,
-            false => Self::open_ethdev(config, pool, long, steering, interrupts)?,
+        let port = if config.name().starts_with(hw_profiles::PACKET_SOCKET) {
+            Self::open_interface(config, pool, long, steering)?
+        } else {
+            Self::start_ethdev(OpenPort::claim(config)?, config, pool, long, steering, interrupts)?
         };
+        port.with_filters(config)
+    }
+
+    fn with_filters(mut self, config: &PortConfig) -> Result<Self, PortError> {
         // Accept priority-tagged frames, which have VLAN ID 0 (IEEE 802.1Q).
-        if port.filters_vlans
-            && let Err(error) = port.add_vlan(0)
+        if self.filters_vlans
+            && let Err(error) = self.add_vlan(0)
         {
             tracing::warn!(%error, "cannot receive priority-tagged frames (VLAN 0)");
         }
         if config.promiscuous {
-            port.set_promiscuous(true)?;
+            self.set_promiscuous(true)?;
         }
         if config.all_multicast {
-            match port.set_all_multicast(true) {
+            match self.set_all_multicast(true) {
                 // This is not fatal, because cloud networks deliver by address and do not rely on multicast.
-                Err(error) if port.filters => {
+                Err(error) if self.filters => {
                     tracing::warn!(%error, "cannot enable multicast reception")
                 }
                 outcome => outcome?,
             }
         }
-        Ok(port)
+        Ok(self)
     }
 
     fn open_interface(
@@ -189,7 +197,8 @@ impl Port {
         Ok(Self::new(Handle::Kernel(Box::new(interface)), driver, config, &configured, queues))
     }
 
-    fn open_ethdev(
+    fn start_ethdev(
+        open: OpenPort,
         config: &PortConfig,
         pool: &Mempool,
         long: LongFrames,
@@ -197,20 +206,12 @@ impl Port {
         interrupts: bool,
     ) -> Result<Self, PortError> {
         let device = config.name();
-        let attached = match port_of(device) {
-            Some(id) => attach::Attached { id, by_us: false },
-            None => attach::attach(config)?,
-        };
-        if IN_USE[usize::from(attached.id)].swap(true, Ordering::SeqCst) {
-            return Err(PortError::AlreadyOpen { device: device.to_owned() });
+        let open = Arc::new(open);
+        let mut info = dev_info(open.id, device)?;
+        if let Some(bond) = &open.bond {
+            // A bond has the quirks of its members.
+            info.driver_name = dev_info(bond.members[0].id, device)?.driver_name;
         }
-        let open = Arc::new(OpenPort {
-            id: attached.id,
-            started: AtomicBool::new(false),
-            detach: attached.by_us,
-        });
-
-        let info = dev_info(attached.id, device)?;
         let driver = driver_name(&info);
         let start = |interrupts| {
             let configured =
@@ -408,6 +409,13 @@ impl Port {
     /// returned yet. They tag outgoing frames and deliver only that VLAN's frames, with the tag removed. On some
     /// devices this disables the transmit offloads.
     pub fn set_vlan(&mut self, vlan: u16) {
+        self.allow_vlan(vlan);
+        self.queues.iter_mut().for_each(|queues| queues.set_vlan(vlan));
+    }
+
+    /// Like [`set_vlan`](Self::set_vlan), but leaves the [tags](vlan) to the caller, so that the port can carry several
+    /// VLANs.
+    pub fn allow_vlan(&mut self, vlan: u16) {
         self.offloads = Quirks::of(&self.driver).offloads_in_vlan(self.offloads);
         self.long.send = self.long.send.filter(|_| self.offloads.tx_tcp_checksum);
         let result = match HOST_FILTERS_VLANS.contains(&self.driver.as_str()) {
@@ -420,7 +428,6 @@ impl Port {
         if let Err(error) = result {
             tracing::warn!(%error, vlan, "cannot add the VLAN to the device's filter; its frames may not be received");
         }
-        self.queues.iter_mut().for_each(|queues| queues.set_vlan(vlan));
     }
 
     /// Enables reception of frames tagged with `vlan`.
@@ -450,10 +457,13 @@ impl Port {
 
     /// Returns the link state without waiting for autonegotiation.
     pub fn link(&self) -> Result<Link, PortError> {
-        let id = match &self.handle {
-            Handle::Ethdev(open) => open.id,
-            Handle::Kernel(interface) => return Ok(interface.link()),
-        };
+        match &self.handle {
+            Handle::Ethdev(open) => self.link_of(open.id),
+            Handle::Kernel(interface) => Ok(interface.link()),
+        }
+    }
+
+    fn link_of(&self, id: u16) -> Result<Link, PortError> {
         let (mut up, mut speed_mbps) = (false, 0);
         // SAFETY: the port is open, and both pointers are valid for writes.
         self.step("reading the link state", || unsafe {
@@ -493,6 +503,22 @@ impl Port {
             result if result == -ENOTSUP && !self.filters => 0,
             result => result,
         })
+    }
+}
+
+impl OpenPort {
+    /// Attaches a device if necessary, and marks it as in use.
+    fn claim(config: &PortConfig) -> Result<OpenPort, PortError> {
+        let attached = match port_of(config.name()) {
+            Some(id) => attach::Attached { id, by_us: false },
+            None => attach::attach(config)?,
+        };
+        if IN_USE[usize::from(attached.id)].swap(true, Ordering::SeqCst) {
+            return Err(PortError::AlreadyOpen { device: config.name().to_owned() });
+        }
+
+        let started = AtomicBool::new(false);
+        Ok(OpenPort { id: attached.id, started, detach: attached.by_us, bond: None })
     }
 }
 

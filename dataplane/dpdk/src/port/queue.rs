@@ -9,7 +9,7 @@ use dpdk_sys as sys;
 use super::config::Configured;
 use super::interrupt::Interrupt;
 use super::socket::{MAX_TAIL_SLICES, Receiver, Sender};
-use super::{OpenPort, vlan};
+use super::{BondMode, OpenPort, vlan};
 use crate::mbuf::Mbuf;
 use crate::mempool::Mempool;
 
@@ -29,7 +29,7 @@ enum Transport<S> {
 pub(super) struct Ethdev {
     pub port: u16,
     pub queue: u16,
-    _open: Arc<OpenPort>,
+    open: Arc<OpenPort>,
 }
 
 #[derive(Debug)]
@@ -85,7 +85,7 @@ impl QueuePair {
         configured: &Configured,
         pool: &Mempool,
     ) -> Self {
-        let transport = || Ethdev { port: open.id, queue, _open: Arc::clone(open) };
+        let transport = || Ethdev { port: open.id, queue, open: Arc::clone(open) };
         Self::new(Transport::Ethdev(transport()), Transport::Ethdev(transport()), configured, pool)
     }
 
@@ -226,6 +226,15 @@ impl TxQueue {
         self.tag_and_send(frames, &[])
     }
 
+    /// Lets a bond send its pending LACP frames, which it does only during a transmit call.
+    pub fn maintain(&mut self) {
+        if let Transport::Ethdev(ethdev) = &mut self.transport
+            && ethdev.open.bond.as_ref().is_some_and(|bond| bond.mode == BondMode::Lacp)
+        {
+            ethdev.send(&mut ArrayVec::<Mbuf, 1>::new());
+        }
+    }
+
     /// Returns whether [`transmit_gathered`](Self::transmit_gathered) can send a payload without copying it first.
     pub fn gathers(&self) -> bool {
         matches!(self.transport, Transport::Socket(_))
@@ -334,7 +343,7 @@ impl Ethdev {
     pub fn receive<const N: usize>(&mut self, into: &mut ArrayVec<Mbuf, N>) {
         let len = into.len();
         let capacity = into.remaining_capacity().min(usize::from(u16::MAX)) as u16;
-        // SAFETY: the port is started and open (`_open`), and this handle is the queue's only user. `into` has space
+        // SAFETY: the port is started and open (`open`), and this handle is the queue's only user. `into` has space
         // for `capacity` pointers after the first `len`, `Mbuf` is a transparent pointer, and the received mbufs are
         // live and exclusively owned.
         unsafe {
@@ -347,7 +356,7 @@ impl Ethdev {
     #[inline]
     fn send<const N: usize>(&mut self, frames: &mut ArrayVec<Mbuf, N>) -> usize {
         let len = frames.len();
-        // SAFETY: the port is started and open (`_open`), and this handle is the queue's only user. The driver takes
+        // SAFETY: the port is started and open (`open`), and this handle is the queue's only user. The driver takes
         // ownership of the first `sent` mbufs. The length stays zero until the unsent mbufs have overwritten them, so
         // none is dropped here.
         unsafe {

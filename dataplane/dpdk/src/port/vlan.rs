@@ -10,7 +10,7 @@ const TPID: [u8; 2] = [0x81, 0x00];
 /// Removes the tag of `vlan`, regardless of its priority. Returns `false` and leaves the frame unchanged if it does not
 /// have that tag.
 #[inline]
-pub(super) fn strip(frame: &mut Mbuf, vlan: u16) -> bool {
+pub fn strip(frame: &mut Mbuf, vlan: u16) -> bool {
     let data = frame.data_mut();
     let Some([.., tpid_0, tpid_1, high, low]) = data.first_chunk::<{ ADDRESSES_LEN + TAG_LEN }>()
     else {
@@ -33,7 +33,7 @@ pub(super) fn can_insert(frame: &Mbuf) -> bool {
 /// Inserts the tag of `vlan` with priority 0. Returns `false` and leaves the frame unchanged if it has no headroom or
 /// is shorter than two MAC addresses.
 #[inline]
-pub(super) fn insert(frame: &mut Mbuf, vlan: u16) -> bool {
+pub fn insert(frame: &mut Mbuf, vlan: u16) -> bool {
     if frame.len() < ADDRESSES_LEN || frame.prepend(TAG_LEN).is_none() {
         return false;
     }

@@ -1,0 +1,37 @@
+/* The bonding API, whose names changed in DPDK 23.11. That release marks the new ones as experimental. */
+#define ALLOW_EXPERIMENTAL_API
+#include "shim.h"
+
+#include <rte_eth_bond.h>
+#include <rte_eth_bond_8023ad.h>
+
+#if RTE_VERSION < RTE_VERSION_NUM(23, 11, 0, 0)
+#define rte_eth_bond_member_add rte_eth_bond_slave_add
+#define rte_eth_bond_8023ad_member_info rte_eth_bond_8023ad_slave_info
+#endif
+
+int shim_bond_create(const char *name, bool is_lacp, uint16_t member)
+{
+	int socket = rte_eth_dev_socket_id(member);
+	uint8_t mode = is_lacp ? BONDING_MODE_8023AD : BONDING_MODE_ACTIVE_BACKUP;
+	int bond = rte_eth_bond_create(name, mode, socket < 0 ? rte_socket_id_by_idx(0) : socket);
+
+	if (bond < 0)
+		return bond;
+	/* The default policy hashes MAC addresses, which would put all traffic for a router on one member. */
+	return rte_eth_bond_xmit_policy_set(bond, BALANCE_XMIT_POLICY_LAYER34);
+}
+
+int shim_bond_add(uint16_t bond, uint16_t member)
+{
+	return rte_eth_bond_member_add(bond, member);
+}
+
+bool shim_bond_is_active(uint16_t bond, uint16_t member)
+{
+	struct rte_eth_bond_8023ad_member_info info;
+
+	if (rte_eth_bond_mode_get(bond) != BONDING_MODE_8023AD)
+		return rte_eth_bond_primary_get(bond) == member;
+	return rte_eth_bond_8023ad_member_info(bond, member, &info) == 0 && (info.actor_state & STATE_DISTRIBUTING);
+}
