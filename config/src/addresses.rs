@@ -33,9 +33,9 @@ pub fn vips(texts: &[String], check: &mut Checker) -> Option<Vec<Cidr>> {
     Some(vips)
 }
 
-/// Parses the node's own LAN addresses, at most one per IP version.
-pub fn lan_addresses(texts: &[String], check: &mut Checker) -> Option<Vec<Cidr>> {
-    let key = "node.lan.address";
+/// Parses the node's own addresses in `table`, at most one per IP version.
+pub fn own_addresses(table: &str, texts: &[String], check: &mut Checker) -> Option<Vec<Cidr>> {
+    let key = &format!("{table}.address");
     let hint = "expected one address for each IP version in cluster.vip";
     check.require(!texts.is_empty(), key, "is empty", hint);
     let parsed = texts.iter().map(|text| check.parse::<Cidr>(key, text, ADDRESS_AND_PREFIX));
@@ -75,7 +75,7 @@ fn check_one_per_version(key: &str, addresses: &[IpAddr], check: &mut Checker) -
     good
 }
 
-fn check_host_address(key: &str, address: IpAddr, check: &mut Checker) {
+pub fn check_host_address(key: &str, address: IpAddr, check: &mut Checker) {
     let hint = "expected a unicast address on the network";
     check.require(
         is_host_address(address),
@@ -121,17 +121,19 @@ pub fn cross_check(cluster: &Cluster, node: &Node, peers: &[Peer], check: &mut C
         let found = is_on_link(lan, *gateway);
         check.require(found, "node.lan.gateway", message, hint);
     }
+
+    let topology = node.topology();
     for (index, vip) in cluster.vips.iter().enumerate() {
         let key = format!("cluster.vip[{index}]");
         let theirs = peers.iter().flat_map(|peer| peer.links.iter().copied().chain([peer.lan]));
         let links = node.links.iter().map(|link| link.address.address);
-        let own = lan.iter().map(|lan| lan.address).chain(links);
+        let own = node.own_addresses().map(|own| own.address).chain(links);
         let taken = own.chain(theirs).any(|own| own == vip.address);
         let message = format!("{} is also a node's own address", vip.address);
         let hint = "the VIP moves between nodes, so it needs a dedicated address";
         check.require(!taken, &key, message, hint);
         let version = if vip.address.is_ipv4() { "IPv4" } else { "IPv6" };
-        let has_version = lan.iter().any(|lan| lan.address.is_ipv4() == vip.address.is_ipv4());
+        let has_version = topology.own_address_for(vip.address.into()).is_some();
         let message = format!(
             "{} is {version}, but node.lan.address has no address of that version",
             vip.address
@@ -224,7 +226,7 @@ fn check_port_addresses(
 }
 
 /// Returns whether `gateway` is on-link. IPv6 routers are usually identified by their link-local address.
-fn is_on_link(lan: &[Cidr], gateway: IpAddr) -> bool {
+pub fn is_on_link(lan: &[Cidr], gateway: IpAddr) -> bool {
     let link_local = match gateway {
         IpAddr::V4(_) => false,
         IpAddr::V6(v6) => v6.is_unicast_link_local(),

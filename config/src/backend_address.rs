@@ -118,6 +118,7 @@ pub enum InvalidBackend {
     OtherVersion,
     /// The address belongs to a node of the cluster.
     Node,
+    OtherNetwork,
 }
 
 impl InvalidBackend {
@@ -148,6 +149,9 @@ impl InvalidBackend {
             InvalidBackend::OtherVersion => {
                 format!("no VIP has the same IP version as {address}")
             }
+            InvalidBackend::OtherNetwork => {
+                format!("{address} is in another network than the pool's source VIP")
+            }
             InvalidBackend::Node => {
                 format!("{address} is a node's own address, on which no backend can listen")
             }
@@ -168,19 +172,25 @@ impl InvalidBackend {
                 "add one to cluster.vip, since backend connections originate from a VIP"
             }
             InvalidBackend::Node => "use the address of the backend's machine",
+            InvalidBackend::OtherNetwork => {
+                "set the pool's source to a VIP in that network, and source_only = true"
+            }
         }
     }
 }
 
-/// Returns the nodes' own addresses on the service LAN.
+/// Returns the nodes' own addresses, as far as this node knows them.
 pub fn node_addresses(node: &Node, peers: &[Peer]) -> Vec<IpAddr> {
-    let own = node.lan.addresses.iter().map(|lan| lan.address);
+    let own = node.own_addresses().map(|own| own.address);
     own.chain(peers.iter().map(|peer| peer.lan)).collect()
 }
 
 impl NodeConfig {
-    /// Returns the reason why a resolved address cannot belong to a backend, if any.
-    pub fn validate_backend(&self, ip: IpAddr) -> Option<InvalidBackend> {
+    /// Returns the reason why an address of the name `host` cannot belong to a backend, if any.
+    pub fn validate_backend(&self, host: &str, ip: IpAddr) -> Option<InvalidBackend> {
+        if super::reachable::crosses_networks(&self.cluster, &self.node, host, ip) {
+            return Some(InvalidBackend::OtherNetwork);
+        }
         InvalidBackend::of(ip, Some(&self.cluster.vips), &node_addresses(&self.node, &self.peers))
     }
 }

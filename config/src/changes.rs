@@ -275,7 +275,7 @@ fn floods_differ(old: &NodeConfig, new: &NodeConfig, index: usize) -> bool {
 }
 
 fn node_settings(config: &NodeConfig, other: &NodeConfig) -> String {
-    let links = Vec::from_iter(&config.profiles.links);
+    let further = Vec::from_iter(config.profiles.iter().skip(1));
     let mut node = config.node.clone();
     // These timers depend on keys that change by a switchover, and take effect with the same restart.
     let basis = |config: &NodeConfig| {
@@ -289,7 +289,7 @@ fn node_settings(config: &NodeConfig, other: &NodeConfig) -> String {
         (node.lone_start_ms, node.backup_timeout_ms) = (0, None);
     }
     node.host.iter_mut().for_each(|host| host.peers.clear());
-    format!("{:?}", (node, &config.profiles.lan.name, links, &config.key_source.file))
+    format!("{:?}", (node, &config.profiles.lan.name, further, &config.key_source.file))
 }
 
 /// Returns the entry of [`KEYS`] for a path without list indices.

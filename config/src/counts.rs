@@ -2,9 +2,9 @@
 //! checks need.
 
 use replication::{MAX_LINKS, MAX_PEERS};
-use worker::MAX_VIPS;
+use worker::{MAX_VIPS, networks::MAX_NETWORKS};
 
-use super::{checker::Checker, error::Problem, pools, schema::NodeFile};
+use super::{checker::Checker, error::Problem, networks::MAX_ROUTES, pools, schema::NodeFile};
 
 /// The engine indexes services and pools with 16 bits.
 const MAX_INDEXED: usize = u16::MAX as usize;
@@ -26,6 +26,8 @@ pub fn validate(file: &NodeFile) -> Result<(), Vec<Problem>> {
         ("cluster.pool", cluster.pools.len(), 0, MAX_INDEXED, "pools"),
         ("cluster.pool", backends, 0, MAX_BACKENDS, "backends in all pools"),
         ("node.link", file.node.link.0.len().max(1), 1, MAX_LINKS, "links"),
+        ("node.network", file.node.network.len(), 0, MAX_NETWORKS - 1, "networks"),
+        ("node.route", file.node.route.len(), 0, MAX_ROUTES, "routes"),
         ("peer", file.peer.0.len(), 1, MAX_PEERS, "other nodes"),
     ] {
         let hint = match min {

@@ -1,7 +1,7 @@
 //! Validates pools with `forward = "direct"` (direct server return). The backends also have the VIP and reply directly
 //! to clients. The nodes only choose a backend and set each packet's destination MAC address.
 
-use std::{collections::HashMap, fmt, net::IpAddr};
+use std::{collections::HashMap, fmt};
 
 use engine::{
     addr::Addr,
@@ -9,7 +9,7 @@ use engine::{
 };
 use serde::{Deserialize, Deserializer, de};
 
-use super::{Cidr, Cluster, Lan, checker::Checker, schema::ServiceSection};
+use super::{Cidr, Cluster, Node, checker::Checker, schema::ServiceSection};
 
 /// The value of a pool's `forward` key.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -86,7 +86,7 @@ pub fn without_cookies(
 }
 
 /// Rejects settings that cannot work with direct pools.
-pub fn pools(cluster: &Cluster, lan: &Lan, check: &mut Checker) {
+pub fn pools(cluster: &Cluster, node: &Node, check: &mut Checker) {
     let mut services_by_pool: HashMap<usize, Vec<&ServiceSettings>> = HashMap::new();
     for service in &cluster.services {
         if let ServiceKind::Relay { pool } = service.kind {
@@ -99,7 +99,7 @@ pub fn pools(cluster: &Cluster, lan: &Lan, check: &mut Checker) {
         let hint = "remove proxy_header; the backends already see the client addresses";
         let has_header = pool.proxy_header != ProxyHeader::None;
         check.require(!has_header, &format!("{key}.proxy_header"), message, hint);
-        backends(pool, &key, (lan, &cluster.vips), check);
+        backends(pool, &key, (node, &cluster.vips), check);
         let services = services_by_pool.remove(&index).unwrap_or_default();
         ports(&services, pool, &key, check);
         addresses(&services, pool, &key, &cluster.vips, check);
@@ -107,20 +107,27 @@ pub fn pools(cluster: &Cluster, lan: &Lan, check: &mut Checker) {
 }
 
 /// Checks that the backends are on the service LAN, since packets reach them only by MAC address.
-fn backends(pool: &PoolSettings, key: &str, (lan, vips): (&Lan, &[Cidr]), check: &mut Checker) {
+fn backends(pool: &PoolSettings, key: &str, (node, vips): (&Node, &[Cidr]), check: &mut Checker) {
     for backend in &pool.backends {
         let (ip, key) = (backend.endpoint.addr, format!("{key}.backend"));
         let message =
             format!("\"{}\" uses a host name, which may resolve to another network", backend.name);
         let hint = "use the backend's IP address on the service LAN";
         check.require(backend.host.is_empty(), &key, message, hint);
-        let address = ip.as_ipv4().map(IpAddr::from).or(ip.as_ipv6().map(IpAddr::from));
-        let mut networks = lan.addresses.iter().chain(vips);
-        let is_on_link = networks.any(|own| address.is_some_and(|address| own.contains(address)));
+        let contains_backend = |subnet: &Cidr| subnet.contains(ip.to_ip());
+        if !backend.host.is_empty() || node.own_addresses().any(contains_backend) {
+            continue;
+        }
+
         let message =
             format!("{ip} is in another network, so packets addressed to the VIP cannot reach it");
         let hint = "use a backend on the service LAN, or set forward = true";
-        check.require(is_on_link || !backend.host.is_empty(), &key, message, hint);
+        if vips.iter().any(contains_backend) {
+            // Earlier releases start with such a backend.
+            check.fail_nonfatal(&key, message, "add a [[node.network]] for the backend's subnet");
+        } else {
+            check.fail(&key, message, hint);
+        }
     }
 }
 

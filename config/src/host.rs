@@ -72,6 +72,12 @@ fn check_keys(NodeFile { node, peer, .. }: &NodeFile, check: &mut Checker) {
     if node.path_probe.is_some() {
         expect("node.path_probe", true, true);
     }
+    if !node.network.is_empty() {
+        expect("node.network", true, false);
+    }
+    if !node.route.is_empty() {
+        expect("node.route", true, false);
+    }
     expect("node.profile", !node.profile.is_empty(), false);
     expect("node.lan", node.lan.is_some(), false);
     expect("node.link", !node.link.0.is_empty(), false);
@@ -112,15 +118,15 @@ fn add_ports(NodeFile { cluster, node, peer, .. }: &mut NodeFile) {
     }
     node.profile = "af_packet".into();
     node.lan = Some(LanSection {
-        device: format!("holdfast{port}"),
-        vlan: None,
+        device: OneOrMore(vec![format!("holdfast{port}")]),
         address: OneOrMore(own),
-        gateway: OneOrMore::default(),
+        ..LanSection::default()
     });
     node.link.0.push(LinkSection {
         profile: None,
         profile_file: None,
         device: "udp".into(),
+        bridge: None,
         vlan: None,
         address: "254.74.0.1/24".into(),
         mtu: 1500,

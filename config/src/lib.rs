@@ -20,9 +20,11 @@ mod host;
 mod keys;
 mod limits;
 pub mod local;
+mod networks;
 mod older;
 mod parts;
 mod pools;
+mod ports;
 mod profiles;
 mod reachable;
 mod register;
@@ -63,7 +65,9 @@ pub use etcd::Etcd;
 pub use groups::GroupBy;
 pub use host::Host;
 pub use keys::KeySource;
+pub use networks::{Network, Route};
 pub use parts::content_manifest;
+pub use ports::{Bond, BondMode, PortRole, PortSettings};
 pub use profiles::Profiles;
 pub use register::{Fence, Raft, Register};
 pub use services::format_listeners;
@@ -238,6 +242,10 @@ pub struct Node {
     pub host: Option<Host>,
     pub cores: Vec<u16>,
     pub lan: Lan,
+    #[serde(rename = "network", skip_serializing_if = "Vec::is_empty")]
+    pub networks: Vec<Network>,
+    #[serde(rename = "route", skip_serializing_if = "Vec::is_empty")]
+    pub routes: Vec<Route>,
     /// The replication links, of which there are one or two.
     #[serde(rename = "link")]
     pub links: Vec<LinkSettings>,
@@ -250,7 +258,12 @@ fn is_default_home_after(seconds: &u32) -> bool {
 /// The settings of the client-facing port.
 #[derive(Debug, Clone, Serialize)]
 pub struct Lan {
+    /// See [`PortSettings::device`].
     pub device: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub bond: Option<Bond>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub bridge: Option<String>,
     /// The VLAN ID, or `None` if the port is untagged.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub vlan: Option<u16>,
@@ -265,6 +278,8 @@ pub struct Lan {
 #[derive(Debug, Clone, Serialize)]
 pub struct LinkSettings {
     pub device: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub bridge: Option<String>,
     /// The VLAN ID, or `None` if the port is untagged.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub vlan: Option<u16>,

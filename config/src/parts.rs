@@ -128,6 +128,7 @@ impl NodeConfig {
             priority: self.node.priority,
             links: u8::try_from(self.node.links.len()).unwrap_or(u8::MAX),
             lan_watch: self.cluster.lan_watch,
+            is_lan_bonded: self.node.lan.bond.is_some(),
             by_majority: self.cluster.waits_for_majority(),
             group: 0,
             groups: self.cluster.groups,
@@ -147,8 +148,7 @@ impl NodeConfig {
     /// address.
     pub fn probes_vips(&self) -> bool {
         let node = &self.node;
-        let is_on_link =
-            |vip: &Cidr| node.lan.addresses.iter().any(|own| own.contains(vip.address));
+        let is_on_link = |vip: &Cidr| node.own_addresses().any(|own| own.contains(vip.address));
         // In host mode, the subnets are known only at run time.
         node.vip_probe.unwrap_or(
             node.claim.is_none()
@@ -248,16 +248,12 @@ impl NodeConfig {
     }
 
     fn lan_port(&self) -> NetworkConfig {
-        let lan = &self.node.lan;
-        let gateway_for = |address: &Cidr| {
-            let same = |gateway: &&IpAddr| gateway.is_ipv4() == address.address.is_ipv4();
-            lan.gateways.iter().find(same).copied()
-        };
-        let addresses =
-            lan.addresses.iter().map(|address| on_network(address, gateway_for(address)));
+        let node = &self.node;
+        let has_topology = !node.networks.is_empty() || !node.routes.is_empty();
         let peers = self.peers.iter().map(|peer| peer.lan.into());
         NetworkConfig {
-            addresses: addresses.collect(),
+            addresses: node.lan.address_configs().collect(),
+            topology: has_topology.then(|| Arc::new(node.topology())),
             peers: peers.collect(),
             router: self.router(),
         }
@@ -298,7 +294,7 @@ impl From<IngressSettings> for worker::Ingress {
     }
 }
 
-fn on_network(address: &Cidr, gateway: Option<IpAddr>) -> AddressConfig {
+pub(super) fn on_network(address: &Cidr, gateway: Option<IpAddr>) -> AddressConfig {
     AddressConfig {
         address: address.address.into(),
         prefix_len: address.prefix,

@@ -4,17 +4,15 @@ use std::path::Path;
 
 use hw_profiles::{Profile, ProfileError};
 
-use super::{
-    addresses::link_key,
-    error::Problem,
-    schema::{LinkSection, NodeSection},
-};
+use super::{addresses::link_key, error::Problem, schema::NodeSection};
 
 #[derive(Debug, Clone)]
 pub struct Profiles {
     pub lan: Profile,
     /// The profiles of the links, in link order.
     pub links: Vec<Profile>,
+    /// The profiles of the further networks, in file order.
+    pub networks: Vec<Profile>,
 }
 
 impl Profiles {
@@ -33,22 +31,32 @@ impl Profiles {
             // Every mbuf is resident from the start. The node computes how much memory EAL needs.
             (lan.mempool.mbufs, lan.eal.memory_mib) = (3 * super::Host::GATE_FRAMES, 0);
         }
-        let link = |(index, link): (usize, &LinkSection)| match (
-            &link.profile,
-            link.profile_file.as_deref(),
-        ) {
+
+        let mut of_port = |key: String, name: Option<&str>, file: Option<&str>| match (name, file) {
             (None, None) => Ok(lan.clone()),
-            (name, file) => {
-                let key = link_key(index, section.link.0.len());
-                load(&key, name.as_ref().unwrap_or(&section.profile), file, base, warnings)
-            }
+            _ => load(&key, name.unwrap_or(&section.profile), file, base, warnings),
         };
-        let links = section.link.0.iter().enumerate().map(link).collect::<Result<_, _>>()?;
-        Ok(Self { lan, links })
+
+        let mut links = Vec::new();
+        for (index, link) in section.link.0.iter().enumerate() {
+            let key = link_key(index, section.link.0.len());
+            links.push(of_port(key, link.profile.as_deref(), link.profile_file.as_deref())?);
+        }
+
+        let mut networks = Vec::new();
+        for (index, network) in section.network.iter().enumerate() {
+            let key = format!("node.network[{index}]");
+            networks.push(of_port(
+                key,
+                network.profile.as_deref(),
+                network.profile_file.as_deref(),
+            )?);
+        }
+        Ok(Self { lan, links, networks })
     }
 
     pub fn iter(&self) -> impl Iterator<Item = &Profile> {
-        [&self.lan].into_iter().chain(&self.links)
+        [&self.lan].into_iter().chain(&self.links).chain(&self.networks)
     }
 }
 

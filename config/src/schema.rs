@@ -3,6 +3,7 @@
 //! Strings are not parsed here, so that [`super::validate`] can report all invalid values together, each with its key.
 //! `docs/configuration.md` is generated from the doc comments. Each key's comment ends with `Default: ` or `Required`.
 
+mod network;
 mod pool;
 mod service;
 
@@ -11,6 +12,7 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 use strict_toml::OneOrMore;
 
+pub use network::{LanSection, NetworkSection, StaticRouteSection};
 pub use pool::{BackendSection, PoolSection};
 pub use service::{LogConnections, Ports, RouteSection, ServiceSection};
 
@@ -183,7 +185,7 @@ pub struct NodeSection {
     /// How long packets wait for an unresponsive backup, in ms: at least two heartbeats, and below the detection
     /// timeout. Needs `raft` or `etcd`. Default: off.
     pub backup_timeout_ms: Option<u32>,
-    /// [Hardware profile](nics.md) of the ports. Required except in host mode.
+    /// [Hardware profile](nics.md) of the ports, or the name of its DPDK driver. Required except in host mode.
     #[serde(default)]
     pub profile: String,
     /// TOML file that overrides keys of the profile. Default: none.
@@ -216,24 +218,13 @@ pub struct NodeSection {
     #[serde(default = "default::cores")]
     pub cores: Vec<u16>,
     pub lan: Option<LanSection>,
+    #[serde(default)]
+    pub network: Vec<NetworkSection>,
+    #[serde(default)]
+    pub route: Vec<StaticRouteSection>,
     /// The replication link: one `[node.link]` table, or two `[[node.link]]` tables.
     #[serde(default)]
     pub link: OneOrMore<LinkSection>,
-}
-
-/// `[node.lan]`: the port on the service LAN.
-#[derive(Debug, Clone, Deserialize)]
-pub struct LanSection {
-    /// Interface name, PCI address or socket path, depending on the profile. Required.
-    pub device: String,
-    /// VLAN ID, 1 to 4094. Captures omit the tag. Default: untagged.
-    pub vlan: Option<u16>,
-    /// The node's address with prefix length, one per IP version in `cluster.vip`. Required.
-    pub address: OneOrMore<String>,
-    /// Default gateway, one per IP version; may be link-local. Without a gateway, replies go to the sender's MAC
-    /// address, which a new primary does not know. Default: none.
-    #[serde(default)]
-    pub gateway: OneOrMore<String>,
 }
 
 /// `[node.link]`: the replication link. For [two links](appliance-features.md#two-links), use two `[[node.link]]`
@@ -246,6 +237,8 @@ pub struct LinkSection {
     pub profile_file: Option<String>,
     /// Interface name, PCI address or socket path of a separate port. Required.
     pub device: String,
+    /// Existing Linux bridge that the TAP device joins. Only for the `net_tap` profile. Default: none.
+    pub bridge: Option<String>,
     /// VLAN ID, 1 to 4094. Default: untagged.
     pub vlan: Option<u16>,
     /// The node's address with prefix length, in a dedicated network. Required.

@@ -3,6 +3,7 @@ mod direct;
 mod groups;
 mod manual;
 mod names;
+mod networks;
 mod relays;
 mod reload;
 mod replay;

@@ -18,7 +18,7 @@ use super::{
     checker::Checker,
     checks, direct,
     error::Problem,
-    groups, host, limits, older, pools, reachable, register,
+    groups, host, limits, networks, older, pools, ports, reachable, register,
     schema::{
         ClusterSection, CommitSection, LogSection, NodeFile, NodeSection, PeerSection, TcpSection,
     },
@@ -73,7 +73,7 @@ pub fn validate(
         return Err(check.all());
     }
 
-    Ok(NodeConfig {
+    let config = NodeConfig {
         cluster,
         content_roots,
         tls_files: tls::files(&file.cluster.services, base),
@@ -87,11 +87,21 @@ pub fn validate(
         keys,
         key_source,
         older_defaults: older::Defaults::of(&file.cluster),
-        nonfatal: check.nonfatal,
+        nonfatal: Vec::new(),
         source: super::Source::default(),
         has_default_vmac: file.cluster.vmac.is_none(),
         expects_tls: false,
-    })
+    };
+
+    ports::cross_check(&config, &mut check);
+    networks::cross_check(&config, &mut check);
+    if check.problems.is_empty() {
+        reachable::source_networks(&config.cluster, &config.node, &mut check);
+    }
+    if !check.problems.is_empty() {
+        return Err(check.all());
+    }
+    Ok(NodeConfig { nonfatal: check.nonfatal, ..config })
 }
 
 /// Checks the rules that span several sections.
@@ -119,7 +129,9 @@ fn cross_check(
     super::routed::cross_check(cluster, node, register, check);
     backup_timeout(cluster, node, register, check);
 
-    check_mtu("cluster.mtu", cluster.mtu, &profiles.lan, check);
+    for profile in [&profiles.lan].into_iter().chain(&profiles.networks) {
+        check_mtu("cluster.mtu", cluster.mtu, profile, check);
+    }
     for (index, (link, profile)) in node.links.iter().zip(&profiles.links).enumerate() {
         let key = format!("{}.mtu", link_key(index, node.links.len()));
         check_mtu(&key, link.mtu, profile, check);
@@ -128,8 +140,8 @@ fn cross_check(
     if let Some(host) = &node.host {
         host::cross_check(host, cluster, check);
     } else {
-        reachable::backends(&file.cluster.pools, &node.lan, &cluster.vips, check);
-        direct::pools(cluster, &node.lan, check);
+        reachable::backends(&file.cluster.pools, node, check);
+        direct::pools(cluster, node, check);
     }
     if check.problems.is_empty() {
         reachable::sources(cluster, check);
@@ -455,12 +467,22 @@ fn node(
     let home_after_s = section.home_after_s.unwrap_or(groups::HOME_AFTER_S);
     let home_after_s = check.range("node.home_after_s", home_after_s, 0, 86_400);
 
-    let lan_device = device(&lan.device, "node.lan.device", check);
-    let vlan = vlan(lan.vlan, &lan_device, "node.lan", check);
-    let addresses = addresses::lan_addresses(&lan.address.0, check);
+    let lan_device = ports::device(&lan.device.0, "node.lan", check);
+    let bond = ports::bond(&lan.device.0, lan.bond.as_deref(), "node.lan", check);
+    let vlan = ports::vlan(lan.vlan, &lan_device, "node.lan", check);
+    let addresses = addresses::own_addresses("node.lan", &lan.address.0, check);
     let gateways = addresses::gateways(&lan.gateway.0, check);
     let links = links(section, &lan_device, check);
-    let lan = Lan { device: lan_device, vlan, addresses: addresses?, gateways: gateways? };
+    let lan = Lan {
+        device: lan_device,
+        bond,
+        bridge: lan.bridge.clone(),
+        vlan,
+        addresses: addresses?,
+        gateways: gateways?,
+    };
+    let networks = networks::networks(&section.network, &lan, check);
+    let routes = networks::routes(&section.route, check);
 
     let hint =
         "expected an absolute program path and its arguments, e.g. [\"/usr/local/sbin/claim\"]";
@@ -485,6 +507,8 @@ fn node(
         host,
         cores: section.cores.clone(),
         lan,
+        networks: networks?,
+        routes: routes?,
         links: links?,
     })
 }
@@ -500,27 +524,6 @@ fn backup_timeout(cluster: &Cluster, node: &Node, register: &Register, check: &m
         "expected at least {min} ms (two heartbeats), and less than {limit} ms (the detection timeout)"
     );
     check.require((min..limit).contains(&ms), key, format!("{ms} is out of range"), &hint);
-}
-
-fn device(device: &str, key: &str, check: &mut Checker) -> String {
-    let hint =
-        "expected an interface name, a PCI address or a socket path, depending on the profile";
-    check.require(!device.trim().is_empty(), key, "is empty", hint);
-    device.to_owned()
-}
-
-fn vlan(vlan: Option<u16>, device: &str, key: &str, check: &mut Checker) -> Option<u16> {
-    let vlan = check.range(&format!("{key}.vlan"), vlan?, 1, 4094);
-    // Detect kernel VLAN interface names such as `eth0.120`. PCI addresses also have a dot, but contain a colon.
-    let interface = device.rsplit_once('.').filter(|_| !device.contains(':'));
-    if let Some((parent, _)) = interface.filter(|(_, number)| number.parse() == Ok(vlan)) {
-        let message = format!(
-            "\"{device}\" is already the interface for that VLAN, so its frames are untagged"
-        );
-        let hint = format!("remove it, or write device = \"{parent}\"");
-        check.fail(&format!("{key}.vlan"), message, hint);
-    }
-    Some(vlan)
 }
 
 /// The hint for running the LAN and the link over a single cable.
@@ -540,8 +543,8 @@ fn links(
     for (index, section) in sections.iter().enumerate() {
         let key = link_key(index, sections.len());
         let device_key = format!("{key}.device");
-        let device = device(&section.device, &device_key, check);
-        let vlan = vlan(section.vlan, &device, &key, check);
+        let device = ports::device(std::slice::from_ref(&section.device), &key, check);
+        let vlan = ports::vlan(section.vlan, &device, &key, check);
         let message = format!("\"{device}\" is also the LAN's device");
         let hint = match vlan {
             Some(_) => ONE_NIC,
@@ -553,7 +556,7 @@ fn links(
         check.require(is_unique, &device_key, message, hint);
         let mtu = check.range(&format!("{key}.mtu"), section.mtu, 1280, 9600);
         let address = addresses::link_address(&key, &section.address, check)?;
-        links.push(LinkSettings { device, vlan, address, mtu });
+        links.push(LinkSettings { device, bridge: section.bridge.clone(), vlan, address, mtu });
     }
     Some(links)
 }

@@ -253,6 +253,8 @@ pub struct Report {
     pub served_elsewhere_us: Option<u64>,
     /// When another host last claimed a VIP with any other MAC address.
     pub conflict_us: Option<u64>,
+    /// The results of probing the further networks. A network's item is the index of its first VIP.
+    pub networks: Outcomes,
     /// The results of this node's own health checks.
     pub checks: Outcomes,
     /// A cold start should wait, because a backend without a result would get clients.

@@ -28,6 +28,8 @@ pub struct MemberConfig {
     pub links: u8,
     /// Whether an [unfit](crate::fitness) primary switches over to a backup that is less impaired.
     pub lan_watch: bool,
+    /// Whether the LAN port is a bond, which drops some frames while it replaces a member.
+    pub is_lan_bonded: bool,
     /// Whether any service uses the majority commit rule, which releases packets once a majority of the in-sync set
     /// holds their log. Must be the same on all nodes.
     pub by_majority: bool,
@@ -65,6 +67,7 @@ impl Default for MemberConfig {
             priority: 100,
             links: 1,
             lan_watch: true,
+            is_lan_bonded: false,
             by_majority: false,
             group: 0,
             groups: 1,

@@ -13,8 +13,15 @@ const SETTLE_US: u64 = 2_000_000;
 /// How long a difference is remembered while the nodes have nothing to compare, as during a reload.
 const GAP_US: u64 = 10_000_000;
 /// The tests whose items are compared with the peers', in the order of [`Fitness::outcomes`].
-const COMPARED: [Test; 6] =
-    [Test::Services, Test::BackendPaths, Test::Mtu, Test::Clients, Test::Checks, Test::Register];
+const COMPARED: [Test; 7] = [
+    Test::Services,
+    Test::BackendPaths,
+    Test::Mtu,
+    Test::Clients,
+    Test::Checks,
+    Test::Register,
+    Test::Networks,
+];
 
 /// The discriminants are part of the wire format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,6 +36,7 @@ pub enum Test {
     Disk = 7,
     Register = 8,
     Router = 9,
+    Networks = 10,
 }
 
 /// How much of the service a node could not provide.
@@ -40,9 +48,21 @@ pub enum Impairment {
 }
 
 impl Test {
-    pub const ALL: [Test; 10] = {
+    pub const ALL: [Test; 11] = {
         use Test::*;
-        [Lan, Forwarding, Services, BackendPaths, Mtu, Checks, Clients, Disk, Register, Router]
+        [
+            Lan,
+            Forwarding,
+            Services,
+            BackendPaths,
+            Mtu,
+            Checks,
+            Clients,
+            Disk,
+            Register,
+            Router,
+            Networks,
+        ]
     };
 
     /// Returns the name in the status and the metrics.
@@ -59,6 +79,7 @@ impl Test {
             Test::Disk => "disk",
             Test::Register => "register",
             Test::Router => "router",
+            Test::Networks => "networks",
         }
     }
 
@@ -67,9 +88,14 @@ impl Test {
         Test::ALL.into_iter().find(|test| test.name() == name)
     }
 
+    /// Returns how long a peer must do better. The network probes have their own hysteresis.
+    fn settle_us(self) -> u64 {
+        if self == Test::Networks { 0 } else { SETTLE_US }
+    }
+
     fn impairment(self) -> Impairment {
         match self {
-            Test::Lan | Test::Forwarding => Impairment::Total,
+            Test::Lan | Test::Forwarding | Test::Networks => Impairment::Total,
             Test::Services | Test::BackendPaths | Test::Mtu | Test::Checks => Impairment::Partial,
             // A client that gets itself banned must not be able to move the service.
             Test::Clients | Test::Disk | Test::Register => Impairment::None,
@@ -108,6 +134,9 @@ impl fmt::Display for Test {
             }
             Test::Router => {
                 "a BGP session of its host is down; check its routing daemon with `holdfast doctor` there"
+            }
+            Test::Networks => {
+                "it has lost a network; see the networks line of its status, and check that cable, switch port and VLAN"
             }
             Test::Disk => {
                 "its voter cannot write register.state; repair the disk, and the voter resumes"
@@ -186,11 +215,14 @@ pub(crate) struct Evidence {
     pub lacks_register: bool,
     pub lacks_session: bool,
     pub checks: Outcomes,
+    pub networks: Outcomes,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Assessor {
     pub paths: PathResults,
+    /// Whether the NIC of a further network has lost its carrier.
+    pub lacks_network_carrier: bool,
     pub own: Fitness,
     comparisons: [Comparison; COMPARED.len()],
 }
@@ -207,7 +239,7 @@ struct Comparison {
 
 impl Comparison {
     /// Returns whether the node fails the test.
-    fn update(&mut self, now_us: u64, own: Outcomes, peers: Outcomes) -> bool {
+    fn update(&mut self, now_us: u64, test: Test, own: Outcomes, peers: Outcomes) -> bool {
         let is_repaired = self.behind & own.passed & !own.failed == self.behind;
         if [own, peers].contains(&Outcomes::default())
             && !is_repaired
@@ -223,7 +255,7 @@ impl Comparison {
             lasting => (lasting, self.since_us),
         };
         self.compared_us = now_us;
-        self.is_failed = items != 0 && now_us >= self.since_us + SETTLE_US;
+        self.is_failed = items != 0 && now_us >= self.since_us + test.settle_us();
         self.is_failed
     }
 }
@@ -239,7 +271,8 @@ impl Assessor {
         let PathResults { is_blocked, services, backends, mtu, clients } = self.paths;
         let mut register = Outcomes::default();
         register.add(0, !evidence.lacks_register);
-        let outcomes = [services, backends, mtu, clients, evidence.checks, register];
+        let outcomes =
+            [services, backends, mtu, clients, evidence.checks, register, evidence.networks];
         let mut elsewhere = [Outcomes::default(); COMPARED.len()];
         for peer in peers {
             for (all, theirs) in elsewhere.iter_mut().zip(peer.outcomes) {
@@ -254,9 +287,12 @@ impl Assessor {
             .with(Test::Disk, evidence.has_failed_disk);
         for (index, test) in COMPARED.into_iter().enumerate() {
             let is_failed =
-                self.comparisons[index].update(now_us, outcomes[index], elsewhere[index]);
+                self.comparisons[index].update(now_us, test, outcomes[index], elsewhere[index]);
             // A host that passes nothing fails all of these tests.
             faults = faults.with(test, is_failed && !is_blocked);
+        }
+        if self.lacks_network_carrier {
+            faults = faults.with(Test::Networks, true);
         }
         self.own = Fitness { faults, outcomes };
     }
@@ -295,7 +331,7 @@ mod tests {
             (17, none, none, false),
         ] {
             assert_eq!(
-                comparison.update(second * 1_000_000, own, peers),
+                comparison.update(second * 1_000_000, Test::Checks, own, peers),
                 is_failed,
                 "at {second} s"
             );

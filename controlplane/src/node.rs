@@ -225,6 +225,10 @@ impl<R: Register> Node<R> {
         self.members.iter_mut().for_each(|member| member.note_carrier(now_us, has_carrier));
     }
 
+    pub fn note_network_carrier(&mut self, has_carrier: bool) {
+        self.members.iter_mut().for_each(|member| member.note_network_carrier(has_carrier));
+    }
+
     /// Records the latest results of probing the host's routing and firewall.
     pub fn note_paths(&mut self, results: PathResults) {
         self.members.iter_mut().for_each(|member| member.note_paths(results));

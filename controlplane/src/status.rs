@@ -60,6 +60,9 @@ pub struct MemberStatus {
     /// Whether this node cannot reach etcd or a majority of the voters.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub lacks_register: bool,
+    /// The results of the network probes, which the admin API reports by name.
+    #[serde(skip)]
+    pub network_outcomes: contract::Outcomes,
     /// Whether this node uses the Raft register without being one of its voters.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub learner: bool,

@@ -187,7 +187,11 @@ impl World {
         let (lan_nic, lan) = MemoryNic::new(LAN_MAC, MTU);
         let (link_nic, link) = MemoryNic::new(LINK_MAC, MTU);
         let directive = Scripted(Arc::new(Mutex::new(Directive::SPARE)));
-        let shares = vec![Shares { lan: lan_nic, links: [link_nic].into_iter().collect() }];
+        let shares = vec![Shares {
+            lan: lan_nic,
+            further: Vec::new(),
+            links: [link_nic].into_iter().collect(),
+        }];
         let built =
             build(node, shares, directive.clone()).expect("the worker configuration is valid");
         let (now_us, epoch, sequences, time_us) = (1_000, 1, [0; 2], 1);

@@ -240,6 +240,14 @@ fn port_lines(config: &NodeConfig, mut line: impl FnMut(&str, String)) {
     let vlan = |vlan: Option<u16>| vlan.map_or(String::new(), |vlan| format!("VLAN {vlan} of "));
     let device = vlan(lan.vlan) + &lan.device;
     line("lan", format!("{device} (profile {}), {addresses}", profiles.lan.name));
+    for network in &node.networks {
+        let addresses = Vec::from_iter(network.addresses.iter().map(ToString::to_string));
+        let device = vlan(network.vlan) + &network.device;
+        line("network", format!("{} on {device}, {}", network.name, addresses.join(", ")));
+    }
+    for route in &node.routes {
+        line("route", format!("{} via {}", route.to, route.via));
+    }
     for (index, (link, profile)) in node.links.iter().zip(&profiles.links).enumerate() {
         let LinkSettings { device, address, mtu, .. } = link;
         let device = vlan(link.vlan) + device;

@@ -8,6 +8,7 @@ pub mod pages;
 pub mod persist;
 mod softirq;
 pub mod system;
+pub mod tap;
 #[cfg(test)]
 pub mod testing;
 pub mod usage;
@@ -15,7 +16,7 @@ pub mod usage;
 use std::path::Path;
 
 use anyhow::bail;
-use config::{LinkSettings, NodeConfig};
+use config::{Cidr, LinkSettings, NodeConfig, PortRole};
 use host::Blackhole;
 use hw_profiles::Profile;
 use tracing::{info, warn};
@@ -90,14 +91,10 @@ pub fn prepare(config: &NodeConfig, file: &Path) -> anyhow::Result<Vec<Blackhole
 /// Stops the kernel, which also receives the frames of a shared interface, from routing them. Forwarding may be enabled
 /// at any time, for example when Docker starts.
 fn block_forwarding(config: &NodeConfig, outcome: &mut Outcome) -> Vec<Blackhole> {
-    let on_lan = [&config.node.lan.addresses[..], &config.cluster.vips].concat();
-    let addresses =
-        [on_lan].into_iter().chain(config.node.links.iter().map(|link| vec![link.address]));
     let mut rules = Vec::new();
-    for (Port { device, .. }, addresses) in
-        ports(config).zip(addresses).filter(|(port, _)| port.profile.device.is_interface())
-    {
-        for address in addresses.iter().map(|it| it.address) {
+    for port in ports(config).filter(|port| port.profile.device.is_interface()) {
+        let device = port.device;
+        for address in port.addresses.iter().map(|cidr| cidr.address) {
             match Blackhole::add(device, address) {
                 Ok(rule) => rules.push(rule),
                 Err(error) => outcome.warnings.push(format!(
@@ -118,19 +115,43 @@ pub struct Port<'a> {
     pub device: &'a str,
     pub mtu: u16,
     pub profile: &'a Profile,
+    pub bridge: Option<&'a str>,
+    pub is_link: bool,
+    /// The addresses for which the port may receive packets.
+    pub addresses: Vec<Cidr>,
 }
 
-/// Returns all ports of a node: the service LAN port first, then the links. There are none in host mode.
+const NETWORK_AREAS: [&str; worker::networks::MAX_NETWORKS - 1] = [
+    "network[0]",
+    "network[1]",
+    "network[2]",
+    "network[3]",
+    "network[4]",
+    "network[5]",
+    "network[6]",
+];
+
+/// Returns all devices of a node, including each member of a bond. There are none in host mode.
 pub fn ports(config: &NodeConfig) -> impl Iterator<Item = Port<'_>> {
-    let (node, profiles) = (&config.node, &config.profiles);
-    let (device, mtu) = (node.lan.device.as_str(), config.cluster.mtu);
-    let lan = Port { area: "lan", device, mtu, profile: &profiles.lan };
-    let links = node.links.iter().zip(&profiles.links).enumerate();
-    let links = links.map(|(index, (link, profile))| {
-        let LinkSettings { device, mtu, .. } = link;
-        Port { area: LinkSettings::name(index), device, mtu: *mtu, profile }
-    });
-    [lan].into_iter().chain(links).filter(|_| node.host.is_none())
+    let ports = config.ports().into_iter().filter(|_| config.node.host.is_none());
+    ports.flat_map(|port| {
+        let area = match port.role {
+            PortRole::Lan => "lan",
+            PortRole::Link(index) => LinkSettings::name(index),
+            PortRole::Further(index) => NETWORK_AREAS[index],
+        };
+        let vips = if port.is_link() { &[][..] } else { &config.cluster.vips };
+
+        port.devices().iter().map(move |device| Port {
+            area,
+            device,
+            mtu: port.mtu,
+            profile: port.profile,
+            bridge: port.bridge,
+            is_link: port.is_link(),
+            addresses: [&port.addresses, vips].concat(),
+        })
+    })
 }
 
 /// Prepares the node's ports, changing only the settings that do not already meet its requirements.

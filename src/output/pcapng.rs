@@ -24,6 +24,8 @@ const PACKETS_LOST: u16 = 5;
 
 #[derive(Debug)]
 pub struct Packet<'a> {
+    /// The index of the packet's [`interface`].
+    pub interface: u32,
     /// The capture time, relative to the Unix epoch.
     pub time: Duration,
     pub outbound: bool,
@@ -33,7 +35,7 @@ pub struct Packet<'a> {
 }
 
 /// Appends the header blocks of a file with one Ethernet interface.
-pub fn header(out: &mut Vec<u8>, interface: &str, description: &str, snaplen: u32) {
+pub fn header(out: &mut Vec<u8>, name: &str, description: &str, snaplen: u32) {
     block(out, SECTION_HEADER, |out| {
         out.extend(BYTE_ORDER.to_le_bytes());
         // Write version 1.0 and an unspecified section length.
@@ -42,11 +44,16 @@ pub fn header(out: &mut Vec<u8>, interface: &str, description: &str, snaplen: u3
         option(out, APPLICATION, concat!("holdfast ", env!("CARGO_PKG_VERSION")).as_bytes());
         option(out, END_OF_OPTIONS, &[]);
     });
+    interface(out, name, description, snaplen);
+}
+
+/// Appends the description of another Ethernet interface.
+pub fn interface(out: &mut Vec<u8>, name: &str, description: &str, snaplen: u32) {
     block(out, INTERFACE, |out| {
         out.extend(ETHERNET.to_le_bytes());
         out.extend([0; 2]);
         out.extend(snaplen.to_le_bytes());
-        option(out, INTERFACE_NAME, interface.as_bytes());
+        option(out, INTERFACE_NAME, name.as_bytes());
         option(out, INTERFACE_DESCRIPTION, description.as_bytes());
         // Timestamps are in nanoseconds (10⁻⁹ s).
         option(out, TIME_RESOLUTION, &[9]);
@@ -56,7 +63,7 @@ pub fn header(out: &mut Vec<u8>, interface: &str, description: &str, snaplen: u3
 
 pub fn packet(out: &mut Vec<u8>, packet: &Packet<'_>) {
     block(out, PACKET, |out| {
-        out.extend([0; 4]);
+        out.extend(packet.interface.to_le_bytes());
         time(out, packet.time);
         out.extend((packet.bytes.len() as u32).to_le_bytes());
         out.extend(packet.wire_len.to_le_bytes());
@@ -163,7 +170,10 @@ mod tests {
         let time = Duration::new(5, 1);
         let bytes = &[1, 0, 0, 0, 2];
         let comment = Some("no!".into());
-        packet(&mut out, &Packet { time, outbound: true, wire_len: 60, bytes, comment });
+        packet(
+            &mut out,
+            &Packet { interface: 0, time, outbound: true, wire_len: 60, bytes, comment },
+        );
         let ns = 5_000_000_001u64;
         let comment = u32::from_le_bytes(*b"no!\0");
         let expected = [
@@ -191,6 +201,7 @@ mod tests {
         let mut out = Vec::new();
         header(&mut out, "eth1", "", 100);
         let sample = Packet {
+            interface: 0,
             time: Duration::ZERO,
             outbound: false,
             wire_len: 3,

@@ -485,10 +485,20 @@ fn worker_shares(
         links.push(ports::tunnel_shares(eal, config, tunnels)?.into_iter());
     }
 
+    let mut further = Vec::new();
+    for port in &mut ports.further {
+        further.push(shares(port, workers)?.into_iter());
+    }
+
     // The handles are grouped by port so far, and each worker takes the next one of every port.
-    let with_links =
-        |lan| Shares { lan, links: links.iter_mut().filter_map(Iterator::next).collect() };
-    Ok(lan.into_iter().map(with_links).collect())
+    let of_worker = |mut lan: DpdkNic| {
+        let further = Vec::from_iter(further.iter_mut().filter_map(Iterator::next));
+        for nic in &further {
+            lan.restrict_offloads(nic);
+        }
+        Shares { lan, further, links: links.iter_mut().filter_map(Iterator::next).collect() }
+    };
+    Ok(lan.into_iter().map(of_worker).collect())
 }
 
 /// Returns one handle to the port per worker. The available queues are assigned to the first workers.

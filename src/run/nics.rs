@@ -1,7 +1,7 @@
 //! NIC monitoring. A separate thread reads link state and counters, because DPDK control calls may sleep and must not
 //! run concurrently on the same port.
 //!
-//! The member is notified when the service LAN NIC loses or regains its carrier. A NIC that has had no carrier since
+//! The member is notified when the NIC of a network loses or regains its carrier. A NIC that has had no carrier since
 //! startup may be slow to negotiate or unable to report it, so that case only appears in the status.
 
 mod kernel;
@@ -13,7 +13,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use admin::PortStatus;
+use admin::{BondMemberStatus, PortStatus};
 use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, bounded};
 use dpdk::{Port, PortError, Stats};
 use runner::Request;
@@ -21,12 +21,11 @@ use tracing::{info, warn};
 use worker::{FrameLoss, WakingSender};
 
 use super::ports::Ports;
-use config::NodeConfig;
+use config::{NodeConfig, PortRole, PortSettings};
 use kernel::{Interface, InterfaceState};
 
 /// Drivers that attach to kernel interfaces.
 const KERNEL_INTERFACE_DRIVERS: [&str; 2] = [hw_profiles::PACKET_SOCKET, "net_af_packet"];
-const NAMES: [&str; 3] = ["lan", "link", "link2"];
 /// Interval between full polls of all ports, including their counters.
 const FULL_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval at which the LAN's drops are read. They must be known before a health check times out.
@@ -43,7 +42,7 @@ pub struct NicMonitor {
 pub struct NicStatus(Arc<Mutex<Vec<PortStatus>>>);
 
 impl NicStatus {
-    /// Returns the status of the service LAN port, followed by that of the links.
+    /// Returns the status of each port, in the order of [`NodeConfig::ports`].
     pub fn ports(&self) -> Vec<PortStatus> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -57,12 +56,10 @@ pub fn start(
     latest: NicStatus,
     frame_loss: FrameLoss,
 ) -> io::Result<NicMonitor> {
-    let devices = [&config.node.lan.device].into_iter();
-    let devices = devices.chain(config.node.links.iter().map(|link| &link.device));
-    let ports = [ports.lan].into_iter().chain(ports.links).map(|open| open.port);
-    let nics = NAMES.into_iter().zip(devices).zip(ports);
-    let nics = nics.map(|((name, device), port)| Nic::new(name, device, port));
-    let mut nics: Vec<Nic> = nics.collect();
+    let ports = [ports.lan].into_iter().chain(ports.links).chain(ports.further);
+    let nics = config.ports().into_iter().zip(ports);
+    let mut nics: Vec<Nic> = nics.map(|(settings, open)| Nic::new(&settings, open.port)).collect();
+
     // Poll at least twice within the period for which the carrier must be down to count as lost.
     let interval = Duration::from_micros(config.member().detection_timeout_us / 5);
     let interval = interval.clamp(Duration::from_millis(10), Duration::from_millis(100));
@@ -94,7 +91,7 @@ fn watch(
     latest: &NicStatus,
     mut frame_loss: FrameLoss,
 ) {
-    let mut reported = ReportedCarrier::default();
+    let mut reported = Carriers { lan: true, further: true };
     let mut next_full_poll = Instant::now();
     let mut next_loss_poll = Instant::now();
     loop {
@@ -103,27 +100,29 @@ fn watch(
             next_full_poll = Instant::now() + FULL_POLL_INTERVAL;
             nics.iter_mut().for_each(Nic::read);
         } else if control.is_some() {
-            nics.iter_mut().take(1).for_each(Nic::read_link);
+            nics.iter_mut().filter(|nic| nic.serves()).for_each(Nic::read_link);
         }
         if Instant::now() >= next_loss_poll {
             next_loss_poll = Instant::now() + LOSS_POLL_INTERVAL;
-            if let Some(dropped) = nics.first().and_then(Nic::dropped_frames) {
+            let serving = nics.iter().filter(|nic| nic.serves());
+            if let Some(dropped) = serving.map(Nic::dropped_frames).sum() {
                 frame_loss.observe(dropped);
             }
         }
 
-        let carrier = nics.first().is_some_and(|lan| lan.status.carrier);
-        let changed = reported.has_changed(carrier);
+        let carriers = Carriers::of(nics);
+        let changed = carriers != reported;
         // If the queue is full, the change is sent again on the next poll.
         let notify = |control: &WakingSender<Request>| {
             control
                 .try_send(Box::new(move |control, now_us| {
-                    control.node.note_carrier(now_us, carrier)
+                    control.node.note_carrier(now_us, carriers.lan);
+                    control.node.note_network_carrier(carriers.further);
                 }))
                 .is_ok()
         };
         if changed && control.is_none_or(notify) {
-            reported.carrier = carrier;
+            reported = carriers;
         }
         if is_full_poll || changed {
             let now = nics.iter().map(|nic| nic.status.clone()).collect();
@@ -135,29 +134,46 @@ fn watch(
     }
 }
 
-/// The LAN carrier state that was last reported to the member.
-#[derive(Debug)]
-struct ReportedCarrier {
-    carrier: bool,
+/// The carrier states that are reported to the member.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Carriers {
+    lan: bool,
+    /// Whether all further ports have a carrier.
+    further: bool,
+}
+
+impl Carriers {
+    fn of(nics: &mut [Nic]) -> Carriers {
+        let mut carriers = Carriers { lan: true, further: true };
+        for nic in nics {
+            let is_lost = nic.history.is_lost(nic.status.carrier);
+            match nic.role {
+                PortRole::Lan => carriers.lan = !is_lost,
+                PortRole::Further(_) => carriers.further &= !is_lost,
+                PortRole::Link(_) => {}
+            }
+        }
+        carriers
+    }
+}
+
+#[derive(Debug, Default)]
+struct CarrierHistory {
     /// Whether the carrier has been up at any time since startup.
     was_up: bool,
 }
 
-impl Default for ReportedCarrier {
-    fn default() -> Self {
-        ReportedCarrier { carrier: true, was_up: false }
-    }
-}
-
-impl ReportedCarrier {
-    fn has_changed(&mut self, carrier: bool) -> bool {
+impl CarrierHistory {
+    fn is_lost(&mut self, carrier: bool) -> bool {
         self.was_up |= carrier;
-        self.was_up && carrier != self.carrier
+        self.was_up && !carrier
     }
 }
 
 #[derive(Debug)]
 struct Nic {
+    role: PortRole,
+    history: CarrierHistory,
     port: Port,
     /// The kernel interface behind the port, if any, and its state at startup.
     interface: Option<(Interface, InterfaceState)>,
@@ -208,12 +224,25 @@ fn kernel_interface(name: &str, device: &str, port: &Port) -> Option<(Interface,
 }
 
 impl Nic {
-    fn new(name: &str, device: &str, port: Port) -> Nic {
-        let interface = kernel_interface(name, device, &port);
-        // Assume that there is a carrier until the first poll.
-        let (name, device, carrier) = (name.to_owned(), device.to_owned(), true);
-        let status = PortStatus { name, device, carrier, ..PortStatus::default() };
+    fn new(settings: &PortSettings<'_>, port: Port) -> Nic {
+        let interface = kernel_interface(settings.name, settings.device, &port);
+        let members = settings.bond.iter().flat_map(|bond| &bond.members);
+        let member =
+            |device: &String| BondMemberStatus { device: device.clone(), ..Default::default() };
+        let status = PortStatus {
+            name: settings.name.to_owned(),
+            device: settings.device.clone(),
+            // This is assumed until the first poll.
+            carrier: true,
+            driver: port.driver().to_owned(),
+            members: members.map(member).collect(),
+            ..PortStatus::default()
+        };
+
         Nic {
+            role: settings.role,
+            // A bond has had its time to negotiate, and its members' drivers do report the carrier.
+            history: CarrierHistory { was_up: settings.bond.is_some() },
             port,
             interface,
             status,
@@ -223,6 +252,35 @@ impl Nic {
         }
     }
 
+    fn serves(&self) -> bool {
+        !matches!(self.role, PortRole::Link(_))
+    }
+
+    /// A bond has a carrier while any member is usable.
+    fn read_members(&mut self) -> Result<(), PortError> {
+        let members = self.port.bond_members()?;
+        for (status, member) in self.status.members.iter_mut().zip(&members) {
+            let (port, device) = (&self.status.name, &status.device);
+            match (status.up, member.is_usable) {
+                (true, false) => {
+                    warn!(port, device, "bond member lost; check its cable and switch port")
+                }
+                (false, true) => info!(port, device, "bond member came up"),
+                _ => {}
+            }
+
+            status.carrier = member.link.up;
+            status.up = member.is_usable;
+            status.active = member.is_active;
+        }
+
+        let active = members.iter().filter(|member| member.is_active);
+        let speed_mbit = active.map(|member| member.link.speed_mbps).sum();
+        self.status.speed_mbit = (speed_mbit > 0).then_some(speed_mbit);
+        self.status.carrier = members.iter().any(|member| member.is_usable);
+        Ok(())
+    }
+
     /// Reads the carrier state and link speed.
     fn read_link(&mut self) {
         let read = match &mut self.interface {
@@ -230,6 +288,9 @@ impl Nic {
                 interface.read().map_err(|error| error.to_string()).map(|now| {
                     self.status.carrier = now.carrier;
                 })
+            }
+            None if !self.status.members.is_empty() => {
+                self.read_members().map_err(|error| error.to_string())
             }
             None => self.port.link().map_err(|error| error.to_string()).map(|link| {
                 self.status.carrier = link.up || self.carrier_check.is_unreliable();
@@ -324,13 +385,8 @@ mod tests {
 
     #[test]
     fn carrier_changes_are_reported_only_after_first_up() {
-        let mut reported = ReportedCarrier::default();
-        let mut poll = |carrier| {
-            let changed = reported.has_changed(carrier);
-            reported.carrier = if changed { carrier } else { reported.carrier };
-            changed
-        };
-        let found = [false, false, true, true, false, false, true].map(&mut poll);
-        assert_eq!(found, [false, false, false, false, true, false, true]);
+        let mut history = CarrierHistory::default();
+        let found = [false, false, true, true, false, false, true].map(|up| history.is_lost(up));
+        assert_eq!(found, [false, false, false, false, true, true, false]);
     }
 }

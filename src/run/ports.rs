@@ -1,24 +1,31 @@
 //! Opens the node's ports according to its profiles and configuration.
 
-use anyhow::Context;
-use config::{IngressSettings, NodeConfig};
+mod spec;
+
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use config::{BondMode, IngressSettings, NodeConfig, PortRole, PortSettings};
 use dpdk::{
-    Eal, EalConfig, LongFrames, MacFilter, Mbuf, Mempool, MempoolConfig, Port, PortConfig,
-    PortError, Steering,
+    Eal, EalConfig, LongFrames, MacFilter, Mbuf, Mempool, MempoolConfig, Port, PortError, Steering,
 };
-use engine::hash::RSS_KEY;
-use hw_profiles::{Attach, IdleStrategy, Profile};
-use replication::MAX_LINKS;
+use hw_profiles::{Attach, IdleStrategy};
 use tracing::{info, warn};
 use worker::{DpdkNic, nic::tunnels::Tunnels};
 
-use crate::{machine::nic::is_cloud_nic, machine::system::System};
+use crate::machine::{nic::is_cloud_nic, system::System, tap};
+use spec::{PortSpec, port_specs};
+
+/// How long a starting node waits for its bonds. LACP needs about three seconds.
+const BOND_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
 pub struct Ports {
     pub lan: OpenPort,
     /// The link ports, in configuration order.
     pub links: Vec<OpenPort>,
+    /// The ports that carry only further networks.
+    pub further: Vec<OpenPort>,
     /// The source MAC for service traffic: the virtual MAC, or the NIC's own address if it cannot use another.
     pub service_mac: [u8; 6],
 }
@@ -40,9 +47,13 @@ pub fn start_eal(config: &NodeConfig) -> anyhow::Result<Eal> {
 
 fn eal_config(config: &NodeConfig) -> anyhow::Result<EalConfig> {
     let profiles = &config.profiles;
-    let is_pci = |spec: &PortSpec<'_>| spec.profile.device.attach == Attach::Pci;
-    let pci: anyhow::Result<Vec<String>> =
-        port_specs(config).filter(is_pci).map(|spec| Ok(spec.port()?.device)).collect();
+    let mut pci = Vec::new();
+    for spec in port_specs(config) {
+        if spec.settings.profile.device.attach == Attach::Pci {
+            pci.extend(spec.devices()?.into_iter().map(|port| port.device));
+        }
+    }
+
     let mut args: Vec<String> = Vec::new();
     for profile in profiles.iter() {
         let profile_args = profile.eal.args.iter();
@@ -53,7 +64,7 @@ fn eal_config(config: &NodeConfig) -> anyhow::Result<EalConfig> {
         file_prefix: format!("holdfast-{}-{}", config.cluster.name, config.node.name),
         hugepages: profiles.iter().any(|profile| profile.eal.hugepages),
         memory_mib: memory_mib(config)?,
-        pci: pci?,
+        pci,
         args,
     })
 }
@@ -67,13 +78,10 @@ pub fn memory_mib(config: &NodeConfig) -> anyhow::Result<u32> {
     let alignment = if config.profiles.iter().any(|it| it.eal.hugepages) { 1 } else { 4096 };
     let mut bytes = 0;
     for spec in port_specs(config) {
-        let pool = spec.pool(&spec.port()?)?;
+        let pool = spec.pool()?;
         let mbuf_bytes = MempoolConfig { mbufs: 1, ..pool }.bytes();
         bytes += u64::from(pool.mbufs) * mbuf_bytes.next_multiple_of(alignment);
-        bytes += match spec.is_lan() {
-            true => LongFrames::bytes(spec.profile, spec.workers),
-            false => LongFrames::small_bytes(spec.profile, spec.workers),
-        };
+        bytes += spec.gso_bytes();
     }
     let configured = config.profiles.iter().map(|profile| profile.eal.memory_mib).max();
     let needed = u32::try_from(bytes >> 20).unwrap_or(u32::MAX).saturating_add(DRIVERS_MIB);
@@ -85,24 +93,47 @@ const DRIVERS_MIB: u32 = 128;
 /// The sizes of the tunnel's pools per worker. It never retains a frame, so they only cover one iteration.
 const TUNNEL_FRAMES: u32 = 1152;
 const TUNNEL_BUNDLES: u32 = 64;
-/// The names of the link ports in log messages and pool names.
-const LINK_NAMES: [&str; MAX_LINKS] = ["link", "link2"];
 
 /// Opens all ports, with one queue pair per worker if the device has enough.
 ///
 /// # Errors
 /// Fails if a device cannot be opened or does not support the MTU. The error includes the remedy.
 pub fn open(eal: &Eal, config: &NodeConfig) -> anyhow::Result<Ports> {
-    let mut ports = port_specs(config).map(|spec| {
-        let key = if spec.is_lan() { "node.lan" } else { "node.link" };
-        open_port(eal, &spec).with_context(|| format!("{key}.device \"{}\"", spec.device))
-    });
-    let mut lan = ports.next().context("the node has no service LAN port")??;
-    let vmac = config.cluster.vmac.0;
+    let specs = port_specs(config);
+    let open = |spec: &PortSpec<'_>, lan: Option<&Port>| {
+        let PortSettings { key, device, .. } = &spec.settings;
+        open_port(eal, config, spec, lan).with_context(|| format!("{key}.device \"{device}\""))
+    };
+
+    let lan = open(&specs[0], None)?;
+    let mut ports =
+        Ports { lan, links: Vec::new(), further: Vec::new(), service_mac: config.cluster.vmac.0 };
     if config.node.host.is_some() {
         // The device delivers every frame, and the service's frames never leave it.
-        return Ok(Ports { lan, links: Vec::new(), service_mac: vmac });
+        return Ok(ports);
     }
+
+    ports.service_mac = add_service_macs(&mut ports.lan, config)?;
+    for spec in &specs[1..] {
+        if spec.settings.is_link() {
+            ports.links.push(open(spec, None)?);
+        } else {
+            ports.further.push(open(spec, Some(&ports.lan.port))?);
+        }
+    }
+
+    // Health checks would otherwise fail, and the peer would count on a node that cannot serve.
+    let service_ports = [&mut ports.lan].into_iter().chain(&mut ports.further);
+    let mut service_ports = Vec::from_iter(service_ports.map(|open| &mut open.port));
+    if !Port::await_bonds(&mut service_ports, BOND_TIMEOUT)? {
+        warn!("a bond has no active member; check its cables, and the LACP settings of the switch");
+    }
+    Ok(ports)
+}
+
+/// Makes the LAN's port receive the service's frames, and returns [`Ports::service_mac`].
+fn add_service_macs(lan: &mut OpenPort, config: &NodeConfig) -> anyhow::Result<[u8; 6]> {
+    let vmac = config.cluster.vmac.0;
     let service_mac = match lan.port.add_mac(vmac) {
         // With `node.claim`, the network delivers service traffic to the port's own MAC address.
         Err(PortError::OneAddress { .. }) if config.node.claim.is_some() => lan.port.mac()?,
@@ -120,7 +151,7 @@ pub fn open(eal: &Eal, config: &NodeConfig) -> anyhow::Result<Ports> {
         let advice = || format!("cannot add {vmac} to the NIC; set cluster.group_by = \"hash\"");
         lan.port.add_mac(vmac.0).with_context(advice)?;
     }
-    Ok(Ports { lan, links: ports.collect::<anyhow::Result<_>>()?, service_mac })
+    Ok(service_mac)
 }
 
 /// Returns each worker's share of the link in host mode.
@@ -132,14 +163,13 @@ pub fn tunnel_shares(
     config: &NodeConfig,
     tunnels: Vec<Tunnels<Mbuf>>,
 ) -> anyhow::Result<Vec<DpdkNic>> {
-    let spec = port_specs(config).nth(1).context("the node has no link")?;
+    let spec = port_specs(config).into_iter().nth(1).context("the node has no link")?;
     let sized = |per_worker: u32, data_room| MempoolConfig {
         mbufs: per_worker * u32::from(spec.workers),
         cache: 32,
         data_room,
     };
-    let pool =
-        Mempool::new(eal, "link", &sized(TUNNEL_FRAMES, spec.pool(&spec.port()?)?.data_room))?;
+    let pool = Mempool::new(eal, "link", &sized(TUNNEL_FRAMES, spec.pool()?.data_room))?;
     // A passed packet of full size needs a large buffer too.
     let bundles = if config.cluster.ingress == IngressSettings::Routed {
         3 * TUNNEL_BUNDLES
@@ -149,7 +179,7 @@ pub fn tunnel_shares(
     let bundles = Mempool::new(eal, "bundles", &sized(bundles, u16::MAX))?;
     Ok(tunnels
         .into_iter()
-        .map(|tunnel| DpdkNic::for_tunnel(tunnel, spec.mtu, pool, Some(bundles)))
+        .map(|tunnel| DpdkNic::for_tunnel(tunnel, spec.settings.mtu, pool, Some(bundles)))
         .collect())
 }
 
@@ -160,96 +190,41 @@ fn keeps_own_address(config: &NodeConfig) -> bool {
     config.node.claim.is_some() && in_cloud
 }
 
-struct PortSpec<'a> {
-    profile: &'a Profile,
-    device: &'a str,
-    vlan: Option<u16>,
-    /// The port's index within this process.
-    index: u16,
-    /// The port's name in log messages and pool names.
-    name: &'static str,
-    workers: u16,
-    mtu: u16,
-    /// Number of frames that each worker may hold in addition to those the profile accounts for.
-    extra_frames: u32,
-    steering: Steering,
-}
-
-/// Returns the settings of all ports: the service LAN port first, then the links.
-fn port_specs(config: &NodeConfig) -> impl Iterator<Item = PortSpec<'_>> {
-    let (node, profiles) = (&config.node, &config.profiles);
-    let workers = u16::try_from(node.cores.len()).unwrap_or(u16::MAX);
-    let flood_frames = match config.cluster.ingress {
-        IngressSettings::Switch | IngressSettings::Routed => 0,
-        IngressSettings::Flood { keep_frames, .. } => keep_frames,
-    };
-    // The profile already accounts for the frames of one gate.
-    let (groups, gate) =
-        (u32::from(config.cluster.groups), worker::WorkerConfig::DEFAULT_GATE_FRAMES as u32);
-    let extra_frames = groups * flood_frames + (groups - 1) * gate;
-    let (profile, device) = (&profiles.lan, node.lan.device.as_str());
-    let (vlan, mtu) = (node.lan.vlan, config.cluster.mtu);
-    let steering = Steering::new(&RSS_KEY, config.cluster.layout().shards, workers);
-    let (index, name) = (0, "lan");
-    let lan = PortSpec { profile, device, vlan, index, name, workers, mtu, extra_frames, steering };
-    let steering = Steering::new(&RSS_KEY, worker::LINK_HASH_MODULUS, workers).with_udp();
-    let links = (1..).zip(node.links.iter().zip(&profiles.links).zip(LINK_NAMES));
-    let links = links.map(move |(index, ((link, profile), name))| {
-        let (device, vlan, mtu) = (link.device.as_str(), link.vlan, link.mtu);
-        PortSpec { profile, device, vlan, index, name, workers, mtu, extra_frames: 0, steering }
-    });
-    [lan].into_iter().chain(links)
-}
-
-impl PortSpec<'_> {
-    fn is_lan(&self) -> bool {
-        self.index == 0
-    }
-
-    fn port(&self) -> anyhow::Result<PortConfig> {
-        let PortSpec { profile, device, index, workers, mtu, .. } = *self;
-        let port = PortConfig::from_profile(profile, index, device, workers, mtu);
-        let mut port = port.with_context(|| self.mtu_error())?;
-        port.rss_key = profile.offloads.rss.then_some(RSS_KEY);
-        Ok(port)
-    }
-
-    fn pool(&self, port: &PortConfig) -> anyhow::Result<MempoolConfig> {
-        let mut pool = port.mempool(self.profile).with_context(|| self.mtu_error())?;
-        // The profile sizes the pool per queue, but every worker holds frames, even if it has no queue.
-        let share = pool.mbufs.div_ceil(port.queues.into()) + self.extra_frames;
-        pool.mbufs = share * u32::from(self.workers);
-        Ok(pool)
-    }
-
-    fn mtu_error(&self) -> String {
-        format!("profile {} does not support an MTU of {}", self.profile.name, self.mtu)
-    }
-}
-
-fn open_port(eal: &Eal, spec: &PortSpec<'_>) -> anyhow::Result<OpenPort> {
-    let config = spec.port()?;
-    let pool = Mempool::near(eal, spec.name, &spec.pool(&config)?, &config.device)?;
-    let long = match spec.is_lan() {
-        true => LongFrames::new(eal, spec.profile, &config.device, spec.workers)?,
-        false => LongFrames::small(eal, spec.name, spec.profile, &config.device, spec.workers)?,
-    };
-    let sleeps = spec.profile.idle.strategy == IdleStrategy::Sleep;
-    let open = if sleeps { Port::open_with_interrupts } else { Port::open_steered };
-    let mut port = open(eal, &config, &pool, long, Some(spec.steering))?;
-    if spec.is_lan()
+/// Opens a port. A further port gets the port of the service `lan`, whose frames it sends.
+fn open_port(
+    eal: &Eal,
+    config: &NodeConfig,
+    spec: &PortSpec<'_>,
+    lan: Option<&Port>,
+) -> anyhow::Result<OpenPort> {
+    let settings = &spec.settings;
+    let OpenPort { mut port, pool } = open_device(eal, spec, lan)?;
+    if !settings.is_link()
         && let Some(table) = port.rss_table()
         && let Some(warning) = steering_warning(&spec.steering, table, port.queues() as u16)
     {
         warn!("{warning}");
     }
-    if let Some(vlan) = spec.vlan {
-        port.set_vlan(vlan);
+
+    // With further networks, the workers handle the tags.
+    for &vlan in &settings.vlans {
+        if settings.is_link() || config.node.networks.is_empty() {
+            port.set_vlan(vlan);
+        } else {
+            port.allow_vlan(vlan);
+        }
     }
+    if let Some(lan) = lan {
+        match_lan(&mut port, lan, config)?;
+    }
+    if settings.is_tap() && settings.bond.is_none() {
+        connect_tap(&port, settings)?;
+    }
+
     info!(
-        port = spec.name,
-        device = spec.device,
-        vlan = spec.vlan,
+        port = settings.name,
+        device = settings.device,
+        vlan = settings.vlans.first(),
         driver = port.driver(),
         queues = port.queues(),
         mtu = port.mtu(),
@@ -257,6 +232,68 @@ fn open_port(eal: &Eal, spec: &PortSpec<'_>) -> anyhow::Result<OpenPort> {
         "port opened"
     );
     Ok(OpenPort { port, pool })
+}
+
+fn open_device(eal: &Eal, spec: &PortSpec<'_>, lan: Option<&Port>) -> anyhow::Result<OpenPort> {
+    let PortSettings { role, profile, bond, .. } = spec.settings;
+    let devices = spec.devices()?;
+    let device = &devices[0].device;
+
+    // A network's name may be too long for a pool.
+    let name = match role {
+        PortRole::Further(index) => format!("network{index}"),
+        PortRole::Lan | PortRole::Link(_) => spec.settings.name.to_owned(),
+    };
+    let pool = Mempool::near(eal, &name, &spec.pool()?, device)?;
+    let create = if spec.settings.is_link() { LongFrames::small } else { LongFrames::named };
+    let mut long = create(eal, &name, &spec.gso_profile(), device, spec.gso_shares())?;
+    if let Some(lan) = lan.filter(|_| profile.long_segments.tso) {
+        long.send = lan.long_frames().send;
+    }
+
+    let steering = Some(spec.steering);
+    let open_bond = |mode| Port::open_bond(eal, mode, &devices, &pool, long, steering);
+    let port = match bond.map(|bond| bond.mode) {
+        Some(BondMode::Lacp) => open_bond(dpdk::BondMode::Lacp)?,
+        Some(BondMode::ActiveBackup) => open_bond(dpdk::BondMode::ActiveBackup)?,
+        None if profile.idle.strategy == IdleStrategy::Sleep => {
+            Port::open_with_interrupts(eal, &devices[0], &pool, long, steering)?
+        }
+        None => Port::open_steered(eal, &devices[0], &pool, long, steering)?,
+    };
+    Ok(OpenPort { port, pool })
+}
+
+/// Prepares a further port for the workers, which treat it as part of the LAN's port.
+fn match_lan(port: &mut Port, lan: &Port, config: &NodeConfig) -> anyhow::Result<()> {
+    if port.queues() != lan.queues() {
+        bail!(
+            "the device has {} queues, but the LAN's has {}; set queues.pairs to the smaller number in a profile_file",
+            port.queues(),
+            lan.queues()
+        );
+    }
+
+    for mac in [lan.mac()?, config.cluster.vmac.0] {
+        port.add_mac(mac)
+            .context("cannot add the LAN's MAC addresses; allow further addresses on this NIC")?;
+    }
+    Ok(())
+}
+
+fn connect_tap(port: &Port, settings: &PortSettings<'_>) -> anyhow::Result<()> {
+    let system = System::default();
+    let separated = tap::separate_mac(settings.device, port.mac()?, &system);
+    let Some(bridge) = settings.bridge else {
+        if let Err(error) = separated {
+            warn!(device = settings.device, "the TAP device will not work in a bridge: {error}");
+        }
+        return Ok(());
+    };
+
+    separated
+        .and_then(|()| tap::join_bridge(settings.device, bridge, &system))
+        .map_err(anyhow::Error::msg)
 }
 
 /// Returns a warning if the NIC's RSS table delivers some flows to the wrong queue.
@@ -294,6 +331,8 @@ fn offload_names(port: &Port) -> String {
 
 #[cfg(test)]
 mod tests {
+    use engine::hash::RSS_KEY;
+
     use super::*;
     use config::testing::{GOOD, config_with_profile, read, with};
 

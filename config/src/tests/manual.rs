@@ -54,6 +54,8 @@ fn manual_has_every_key() {
         keys::<BackendSection>("cluster.pool.backend."),
         keys::<NodeSection>("node."),
         keys::<LanSection>("node.lan."),
+        keys::<NetworkSection>("node.network."),
+        keys::<StaticRouteSection>("node.route."),
         keys::<LinkSection>("node.link."),
         keys::<PeerSection>("peer."),
         keys::<RegisterSection>("register."),

@@ -16,6 +16,9 @@ pub struct LatencyReport {
     /// The distributions aggregated over all workers.
     pub all: Distributions,
     pub workers: Vec<WorkerLatency>,
+    /// The packets that the kernel's fast path has forwarded. No histogram includes them.
+    #[serde(default)]
+    pub untimed_packets: u64,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

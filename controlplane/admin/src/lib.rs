@@ -23,10 +23,11 @@ pub use latency::{Bucket, Distribution, Distributions, LatencyReport, WorkerLate
 pub use server::{AdminSource, RequestError, Unavailable, router, serve};
 pub use socket::{AdminSocket, BindError};
 pub use types::{
-    BackendCommand, BackendHealth, BackendLeg, BackendStatus, CertificateStatus, ClientTrustStatus,
-    ConnPage, ConnRow, ConnStandby, ConnStats, ConnTls, ConnectionCounts, Counters, Coverage,
-    EtcdStatus, EventRecord, FastPathStatus, GroupStatus, KeyChange, KeyNames, LinkStatus,
-    MemoryStatus, PoolStatus, PortStatus, RegisterStatus, ReloadMismatch, ReloadPreview,
-    ReloadReport, ServiceStatus, StandbyStatus, StateTransferStatus, Status, TcpState, TlsStatus,
-    UnreachedGroup, VipStatus, VoterStatus, VotingStatus, WorkerStatus,
+    BackendCommand, BackendHealth, BackendLeg, BackendStatus, BondMemberStatus, CertificateStatus,
+    ClientTrustStatus, ConnPage, ConnRow, ConnStandby, ConnStats, ConnTls, ConnectionCounts,
+    Counters, Coverage, EtcdStatus, EventRecord, FastPathStatus, GroupStatus, KeyChange, KeyNames,
+    LinkStatus, MemoryStatus, NetworkStatus, PoolStatus, PortStatus, RegisterStatus,
+    ReloadMismatch, ReloadPreview, ReloadReport, ServiceStatus, StandbyStatus, StateTransferStatus,
+    Status, TcpState, TlsStatus, UnreachedGroup, VipStatus, VoterStatus, VotingStatus,
+    WorkerStatus,
 };

@@ -46,9 +46,12 @@ pub struct Status {
     /// The register status as seen by this node. `None` for a pair without an external register.
     #[serde(default)]
     pub register: Option<RegisterStatus>,
-    /// The service LAN port, followed by the link ports. Older nodes omit this field.
+    /// The service LAN port, followed by the link ports and any further ports. Older nodes omit this field.
     #[serde(default)]
     pub ports: Vec<PortStatus>,
+    /// The networks other than the service LAN.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub networks: Vec<NetworkStatus>,
     /// Present only in host mode.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fast_path: Option<FastPathStatus>,
@@ -372,7 +375,7 @@ pub struct VoterStatus {
 /// The status of a physical or virtual NIC. Counters start at node startup.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PortStatus {
-    /// `lan`, `link` or `link2`.
+    /// `lan`, `link`, `link2`, or the name of the first network on a further port.
     pub name: String,
     pub device: String,
     pub carrier: bool,
@@ -386,6 +389,32 @@ pub struct PortStatus {
     pub send_errors: u64,
     /// Driver-specific counters, under the driver's names. Zero values are omitted.
     pub counters: Counters,
+    /// The DPDK driver, or `packet_socket`. Older nodes omit this field.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub driver: String,
+    /// The members of a bond.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub members: Vec<BondMemberStatus>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BondMemberStatus {
+    pub device: String,
+    pub carrier: bool,
+    /// Whether the member has a carrier and, with LACP, belongs to the aggregate.
+    pub up: bool,
+    /// Whether the member carries traffic.
+    pub active: bool,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NetworkStatus {
+    pub name: String,
+    /// The name of the network's port.
+    pub port: String,
+    pub vlan: Option<u16>,
+    /// Whether the port has a carrier and a neighbor replies, or `None` if that is not known yet.
+    pub up: Option<bool>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -23,6 +23,8 @@ const HOLD_DOWN_US: u64 = 10_000_000;
 const MEMORY_US: u64 = 3_600_000_000;
 /// How long a backup must have been fitter. A change on all hosts is found at a different time on each.
 const LEAD_US: u64 = 1_500_000;
+/// The same for a lost network. It covers the interval at which a backup reads its carrier.
+const NETWORK_LEAD_US: u64 = 200_000;
 /// For how many detection timeouts an unfit backup lets a better one take over.
 const DEFERRAL_TIMEOUTS: u64 = 2;
 
@@ -67,6 +69,12 @@ impl<R: Register> Member<R> {
         self.dirty |= std::mem::replace(&mut self.fitness.paths, results) != results;
     }
 
+    /// Records whether the NICs of all further networks have a carrier.
+    pub fn note_network_carrier(&mut self, has_carrier: bool) {
+        self.fitness.lacks_network_carrier = !has_carrier;
+        self.dirty = true;
+    }
+
     pub(super) fn assess_fitness(&mut self, now_us: u64, report: &Report) {
         let evidence = Evidence {
             has_lost_lan: self.lan.state == LanState::Silent || self.isolation.is_cut_off(),
@@ -77,6 +85,7 @@ impl<R: Register> Member<R> {
                 .as_mut()
                 .is_some_and(|routing| routing.uplink.test(now_us, &self.peers)),
             checks: report.checks,
+            networks: report.networks,
         };
         let (before, own) = (self.fitness.own.faults, self.peers.identity().config.digest());
         let comparable =
@@ -118,7 +127,12 @@ impl<R: Register> Member<R> {
         self.damping.backup_fitter_since_us = Some(since_us);
 
         // The backup may be about to find the same fault, so it must stay fitter for some time.
-        let is_certain = has_lost_lan || now_us >= since_us + LEAD_US;
+        let lead_us = if faults.has(Test::Networks) {
+            NETWORK_LEAD_US + self.config.heartbeat_us
+        } else {
+            LEAD_US
+        };
+        let is_certain = has_lost_lan || now_us >= since_us + lead_us;
         if !is_certain || !self.damping.try_attempt(now_us, impairment) {
             return false;
         }

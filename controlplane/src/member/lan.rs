@@ -27,6 +27,8 @@ use super::{Member, Phase};
 /// Number of detection timeouts without a response after which the LAN is considered lost. It stops counting as working
 /// after the first timeout.
 const LOST_TIMEOUTS: u64 = 2;
+/// The additional time for a bond. A switch with fast LACP notices a failed member within it.
+const BOND_GRACE_US: u64 = 3_000_000;
 /// Minimum debounce delay for loss of carrier; half a detection timeout is used if that is longer. A backup polls its
 /// NIC and reports the result well within this time.
 const MIN_CARRIER_DEBOUNCE_US: u64 = 25_000;
@@ -133,7 +135,8 @@ impl<R: Register> Member<R> {
             lan.unanswered_since_us.map(|since_us| since_us.max(self.peers.stall_end_us()));
         let for_us = since_us.map_or(0, |since_us| now_us.saturating_sub(since_us));
         let timeout_us = self.config.detection_timeout_us;
-        if for_us > LOST_TIMEOUTS * timeout_us {
+        let grace_us = if self.config.is_lan_bonded { BOND_GRACE_US } else { 0 };
+        if for_us > LOST_TIMEOUTS * timeout_us + grace_us {
             LanState::Silent
         } else if lan.responded && for_us <= timeout_us {
             LanState::Answers

@@ -50,6 +50,7 @@ impl<R: Register> Member<R> {
             failed_tests: self.fitness.own.faults.names(),
             holder_timeout_in_us: self.holders.left_us(now_us),
             lacks_register: self.fitness.own.lacks_register(),
+            network_outcomes: self.last_poll.report.networks,
             learner: self.register.is_learner(),
             announcers: self
                 .routing

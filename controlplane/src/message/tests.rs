@@ -89,7 +89,7 @@ prop_compose! {
         (generation, is_edit, reload_failed, log_revision) in any::<(u64, bool, bool, u8)>(),
         file in prop::sample::select(&[FileState::InEffect, FileState::Pending, FileState::Outdated]),
         restart in prop::sample::select(&[RestartStage::None, Yielding, Queued, Restarting, Rejoining]),
-        (faults, masks) in any::<(u16, [(u32, u32); 6])>(),
+        (faults, masks) in any::<(u16, [(u32, u32); 7])>(),
         (routing, relays, up, down) in any::<(Option<[bool; 5]>, bool, u8, u8)>(),
         proposal in prop::option::of(any_heartbeat().prop_map(|beat| (&beat.view).into())),
     ) -> Fields {

@@ -218,6 +218,7 @@ impl BenchNode {
         };
         let shares = (0..size.workers.into()).map(|worker| Shares {
             lan: nic(&lan, worker, 1, LAN_MTU),
+            further: Vec::new(),
             links: [nic(&link, worker, 2, LINK_MTU)].into_iter().collect(),
         });
         let counts = role == Role::Primary(GateMode::Confirmed);

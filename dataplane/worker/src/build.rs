@@ -26,7 +26,7 @@ use crate::idle::waker::{Waker, WakingSender};
 use crate::io::classify::{Local, MAX_OWN, MAX_VIPS};
 use crate::io::port::Port;
 use crate::io::rings::Rings;
-use crate::io::{Io, Limits, Ports};
+use crate::io::{Io, Limits, MAIN_WORKER, Ports};
 use crate::latency::Recorder;
 use crate::layout::Layout;
 use crate::mailbox::Mailbox;
@@ -44,6 +44,9 @@ const LINK_NAMES: [&str; MAX_LINKS] = ["link", "second link"];
 #[derive(Debug)]
 pub struct Shares<N> {
     pub lan: N,
+    /// The NICs of the [further networks](crate::networks). They must have queues if `lan` does,
+    /// and support its offloads.
+    pub further: Vec<N>,
     /// The shares of the replication link ports, in the order of [`WorkerConfig::links`].
     pub links: ArrayVec<N, MAX_LINKS>,
 }
@@ -239,7 +242,9 @@ impl PortBuilder<'_> {
         };
 
         let vips = self.vips.clone();
-        let lan = port(Path::Lan, share.lan, &node.lan, vips, self.queues.lan, self.lan_capacity);
+        let mut lan =
+            port(Path::Lan, share.lan, &node.lan, vips, self.queues.lan, self.lan_capacity);
+        lan.attach_networks(share.further, worker == MAIN_WORKER);
         let links = Link::ALL.into_iter().zip(share.links).map(|(link, nic)| {
             let net = &node.links[link.index()];
             let queues = self.queues.links[link.index()];
@@ -340,7 +345,7 @@ fn local(
     node: &WorkerConfig,
     vips: ArrayVec<Addr, MAX_VIPS>,
 ) -> Local {
-    let mut own: ArrayVec<_, MAX_OWN> = net.addresses.iter().map(|own| own.address).collect();
+    let mut own: ArrayVec<_, MAX_OWN> = net.own_addresses().collect();
     let has_ipv6 = own.iter().any(|address| !address.is_ipv4());
     let link_local = has_ipv6.then(|| ipv6::link_local(mac));
     own.extend(link_local.map(Addr::from));

@@ -13,6 +13,7 @@ use replication::{Incarnation, MAX_LINKS, MAX_PEERS, Protection};
 use crate::checks::Findings;
 use crate::flow_cache::FlowCache;
 use crate::layout::{PORTS_PER_GROUP, Split};
+use crate::networks::{LAN, Topology};
 
 /// Default UDP port for heartbeats and other control plane messages, on both the LAN and the links.
 pub const DEFAULT_CONTROL_PORT: u16 = 7400;
@@ -27,6 +28,8 @@ pub struct NetworkConfig {
     pub peers: ArrayVec<Addr, MAX_PEERS>,
     /// The MAC address to which all frames are sent. If it is set, the port resolves no addresses.
     pub router: Option<Mac>,
+    /// Present on a service LAN with further networks or static routes.
+    pub topology: Option<Arc<Topology>>,
 }
 
 /// An address of this node, with its prefix length and gateway.
@@ -49,7 +52,12 @@ impl NetworkConfig {
         peers: impl IntoIterator<Item = impl Into<Addr>>,
     ) -> NetworkConfig {
         let peers = peers.into_iter().map(Into::into).collect();
-        NetworkConfig { addresses: ArrayVec::from_iter([address]), peers, router: None }
+        NetworkConfig {
+            addresses: ArrayVec::from_iter([address]),
+            peers,
+            router: None,
+            topology: None,
+        }
     }
 
     #[must_use]
@@ -57,10 +65,26 @@ impl NetworkConfig {
         self.peers.contains(&address)
     }
 
-    /// Returns this node's address of the same IP version as `address`.
+    /// Returns the index of the network through which `address` is reached.
+    #[must_use]
+    pub fn locate(&self, address: Addr) -> usize {
+        self.topology.as_ref().map_or(LAN, |topology| topology.locate(address))
+    }
+
+    /// Returns this node's addresses in all networks of the port.
+    pub fn own_addresses(&self) -> impl Iterator<Item = Addr> {
+        let further = self.topology.iter().flat_map(|topology| &topology.networks()[LAN + 1..]);
+        let further = further.flat_map(|network| &network.addresses);
+        self.addresses.iter().chain(further).map(|own| own.address)
+    }
+
+    /// Returns this node's address with the same network and IP version as `address`.
     #[must_use]
     pub fn own_address_for(&self, address: Addr) -> Option<&AddressConfig> {
-        self.addresses.iter().find(|own| own.address.is_same_version(&address))
+        match &self.topology {
+            Some(topology) => topology.own_address_for(address),
+            None => self.addresses.iter().find(|own| own.address.is_same_version(&address)),
+        }
     }
 
     #[must_use]
@@ -70,6 +94,10 @@ impl NetworkConfig {
 
     #[must_use]
     pub fn next_hop(&self, destination: Addr) -> Addr {
+        if let Some(hop) = self.topology.as_ref().and_then(|routes| routes.next_hop(destination)) {
+            return hop;
+        }
+
         match self.own_address_for(destination) {
             Some(own @ AddressConfig { gateway: Some(gateway), .. })
                 if !own.on_link(destination) =>

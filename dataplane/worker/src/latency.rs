@@ -21,8 +21,8 @@ const DIGITS: u8 = 2;
 #[derive(Clone, Debug)]
 pub struct Latency {
     /// Time from the start of the poll that received a segment to the end of the poll that passed a resulting packet to
-    /// the NIC, recorded per packet. Packets triggered by timers and packets that wait for address resolution are
-    /// excluded.
+    /// the NIC, recorded per packet, whether it is relayed or forwarded. Packets triggered by timers and packets that
+    /// wait for address resolution are excluded.
     pub rx_to_tx_ns: Histogram<u64>,
     /// Time from the start of the poll that produced a packet to its release from the gate, recorded for each packet
     /// that waited for a peer.

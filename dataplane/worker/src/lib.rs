@@ -27,6 +27,7 @@ pub mod latency;
 mod layout;
 mod mailbox;
 mod monitor;
+pub mod networks;
 pub mod nic;
 pub mod query;
 mod replica;

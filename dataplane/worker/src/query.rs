@@ -87,13 +87,15 @@ pub enum AfterReading {
     Reset,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct LatencySummary {
     pub worker: u16,
     /// Start of the recording period on the node's clock, in microseconds; 0 means since the node started.
     pub since_us: u64,
     /// The samples recorded since `since_us`.
     pub latency: Latency,
+    /// The packets that the kernel's fast path has forwarded in that time.
+    pub untimed_packets: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

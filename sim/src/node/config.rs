@@ -9,11 +9,13 @@ use engine::shard::SNAPSHOT_VERSION;
 use handshake::{Acceptor, Service, ServiceSettings};
 use replication::{Incarnation, KeyRing, Protection, frame};
 use worker::checks::{CommandJob, Findings};
+use worker::networks::{Attachment, Network, Topology};
 use worker::{AddressConfig, Ingress, LOG_VERSION, NetworkConfig, WorkerConfig};
 
 use super::NAMES;
 use crate::crypto;
 use crate::plan::misconfig::Misconfig;
+use crate::plan::networks::{FIRST_HOST, HOST_BITS};
 use crate::plan::{ALPN, LAN, LINKS, Machine, Version};
 
 fn keys(misconfig: Option<Misconfig>) -> KeyRing {
@@ -64,6 +66,7 @@ pub(super) fn config(
         };
         NetworkConfig {
             router: None,
+            topology: None,
             addresses: versions.iter().map(address).collect(),
             peers: machine
                 .others()
@@ -85,7 +88,7 @@ pub(super) fn config(
             Some(_) => Ingress::Routed,
             None => machine.flood_buffer.map_or(Ingress::Switch, Ingress::Flood),
         },
-        lan: port(&machine.lan, LAN),
+        lan: with_second_network(port(&machine.lan, LAN), machine),
         links: LINKS.iter().take(machine.links()).map(|net| port(&[machine.link], *net)).collect(),
         control_port: 7400,
         commit: machine.commit,
@@ -111,6 +114,22 @@ pub(super) fn config(
         flow_cache: None,
         groups: (0..machine.member.groups).map(group).collect(),
     }
+}
+
+fn with_second_network(lan: NetworkConfig, machine: &Machine) -> NetworkConfig {
+    let Some(second) = machine.second_network else { return lan };
+    let own = |version: &Version| AddressConfig {
+        address: version.address(LAN, FIRST_HOST + 1 + machine.index as u8).into(),
+        prefix_len: if *version == Version::V4 { 32 } else { 128 } - HOST_BITS,
+        gateway: None,
+    };
+
+    let network = |attachment, addresses| Network { attachment, addresses, is_bonded: false };
+    let networks = vec![
+        network(Attachment { nic: 0, vlan: second.lan_vlan }, lan.addresses.clone()),
+        network(second.attachment, machine.lan.iter().map(own).collect()),
+    ];
+    NetworkConfig { topology: Some(Arc::new(Topology::new(networks, &[]))), ..lan }
 }
 
 pub(super) fn settings(machine: &Machine, group: u8) -> Arc<Settings> {

@@ -2,6 +2,7 @@
 //! clock.
 
 mod agent;
+mod cabling;
 mod config;
 mod control;
 mod handshakes;
@@ -147,6 +148,7 @@ impl Process {
         let incarnation = Incarnation(id);
         let (lan, lan_end) = SimNic::new(mac(index, 1), machine.mtu, false, Rc::clone(&trigger));
         let lan = lan.on_lan(machine);
+        let further = lan.further_nics(machine);
         let links = Link::ALL.into_iter().take(machine.links());
         let (links, link_ends): (Vec<_>, Vec<_>) = links
             .map(|link| {
@@ -157,10 +159,11 @@ impl Process {
             .unzip();
         let without_queues = |_| Shares {
             lan: lan.without_queues(),
+            further: further.iter().map(SimNic::without_queues).collect(),
             links: links.iter().map(SimNic::without_queues).collect(),
         };
         let mut shares: Vec<_> = (1..machine.workers).map(without_queues).collect();
-        shares.insert(0, Shares { lan, links: links.into_iter().collect() });
+        shares.insert(0, Shares { lan, further, links: links.into_iter().collect() });
         let (member, identity) =
             (machine.resized_member(), identity(machine, incarnation, misconfig));
         let agent =

@@ -12,6 +12,7 @@ use worker::Nic;
 use worker::nic::memory::MemoryFrame;
 use worker::nic::{BURST, Offloads};
 
+use super::cabling::Cabling;
 use super::offloads::{self, Capabilities};
 use super::tap::{Tap, TapFaults};
 use super::trigger::{Point, Trigger};
@@ -48,7 +49,9 @@ impl Limits {
 
 #[derive(Debug)]
 struct State {
-    received: VecDeque<Vec<u8>>,
+    /// The receive rings of the NIC, and of a second NIC that shares its pool and limits.
+    received: [VecDeque<Vec<u8>>; 2],
+    cabling: Option<Cabling>,
     /// The frames sent, each with its delay within the iteration.
     sent: Vec<(u64, Vec<u8>)>,
     limits: Limits,
@@ -64,14 +67,18 @@ pub struct NicHandle {
 }
 
 impl NicHandle {
-    /// Delivers a frame from the network. Returns `false` if the receive ring is full.
+    /// Delivers a frame from the network. Returns `false` if its network is cut or the receive ring is full.
     #[must_use]
     pub fn deliver(&self, frame: &net::Frame) -> bool {
         let mut state = self.state.borrow_mut();
-        let fits = state.received.len() < state.limits.receive_ring;
+        let receiver =
+            state.cabling.as_ref().map_or(Some(0), |cabling| cabling.receiver(&frame.bytes));
+        let Some(nic) = receiver else { return false };
+
+        let fits = state.received[nic].len() < state.limits.receive_ring;
         if fits {
             let State { received, tap, is_backup, .. } = &mut *state;
-            received.extend(tap.pass(frame.bytes.clone(), *is_backup).into_iter().flatten());
+            received[nic].extend(tap.pass(frame.bytes.clone(), *is_backup).into_iter().flatten());
         }
         fits
     }
@@ -85,12 +92,19 @@ impl NicHandle {
     /// Returns whether the receive ring contains any frames.
     #[must_use]
     pub fn has_input(&self) -> bool {
-        !self.state.borrow().received.is_empty()
+        self.state.borrow().received.iter().any(|ring| !ring.is_empty())
     }
 
     /// Sets whether the node is a backup in all groups, so that the faults of its tap apply.
     pub fn set_backup(&self, is_backup: bool) {
         self.state.borrow_mut().is_backup = is_backup;
+    }
+
+    pub fn cut_second_network(&self, is_cut: bool, is_stuck: bool) {
+        if let Some(cabling) = &mut self.state.borrow_mut().cabling {
+            cabling.is_cut = is_cut;
+            cabling.is_stuck = is_stuck;
+        }
     }
 
     pub fn set_limits(&self, limits: Limits) {
@@ -113,6 +127,8 @@ impl NicHandle {
 #[derive(Debug)]
 pub struct SimNic {
     handle: NicHandle,
+    /// 1 for the NIC of a second network, and otherwise 0.
+    index: usize,
     trigger: Rc<Trigger>,
     mac: Mac,
     mtu: u16,
@@ -128,7 +144,8 @@ impl SimNic {
     pub fn new(mac: Mac, mtu: u16, is_link: bool, trigger: Rc<Trigger>) -> (SimNic, NicHandle) {
         let limits = Limits::NORMAL;
         let state = State {
-            received: VecDeque::new(),
+            received: Default::default(),
+            cabling: None,
             sent: Vec::new(),
             limits,
             tap: Tap::new(TapFaults::default()),
@@ -138,6 +155,7 @@ impl SimNic {
         (
             SimNic {
                 handle: handle.clone(),
+                index: 0,
                 trigger,
                 mac,
                 mtu,
@@ -160,10 +178,20 @@ impl SimNic {
     #[must_use]
     pub fn on_lan(self, machine: &crate::plan::Machine) -> SimNic {
         self.handle.state.borrow_mut().tap = Tap::new(machine.tap_faults);
+        self.handle.state.borrow_mut().cabling = machine.second_network.map(Cabling::new);
         if let Some(receive_ring) = machine.receive_ring {
             self.handle.set_limits(Limits { receive_ring, ..Limits::NORMAL });
         }
         SimNic { gathers: machine.has_sockets, ..self.with_offloads(machine.offloads) }
+    }
+
+    /// Returns the NIC of the machine's second network, unless that shares this one.
+    #[must_use]
+    pub fn further_nics(&self, machine: &crate::plan::Machine) -> Vec<SimNic> {
+        let last = machine.second_network.map_or(0, |network| network.attachment.nic);
+        (1..=last)
+            .map(|index| SimNic { index, has_queues: true, ..self.without_queues() })
+            .collect()
     }
 
     /// Returns a share of the same NIC for a worker that has no queues on it.
@@ -178,7 +206,8 @@ impl SimNic {
     }
 
     fn next_received(&self) -> Option<(Vec<u8>, Option<u16>)> {
-        let received = &mut self.handle.state.borrow_mut().received;
+        let State { received, cabling, .. } = &mut *self.handle.state.borrow_mut();
+        let received = &mut received[self.index];
         let mut bytes = received.pop_front()?;
         let coalesced = if self.capabilities.lro {
             offloads::coalesce(&mut bytes, received.iter())
@@ -187,6 +216,9 @@ impl SimNic {
         };
         let (taken, mss) = coalesced.unzip();
         received.drain(..taken.unwrap_or(0));
+        if let Some(cabling) = cabling {
+            cabling.tag(&mut bytes);
+        }
         Some((bytes, mss))
     }
 
@@ -255,10 +287,21 @@ impl Nic for SimNic {
         let was_late_ns = self.trigger.stalled_ns();
         let counted = self.trigger.count_burst(point, burst.len());
         let mut state = self.handle.state.borrow_mut();
+        if self.index > 0 && state.cabling.as_ref().is_some_and(|cabling| cabling.is_stuck) {
+            return;
+        }
+
         let capacity = state.limits.transmit_ring.saturating_sub(state.sent.len());
         let taken = burst.len().min(capacity);
         // A freeze at this point starts after the NIC has accepted the burst.
-        for frame in burst.drain(..taken).take(counted) {
+        for mut frame in burst.drain(..taken).take(counted) {
+            if state
+                .cabling
+                .as_ref()
+                .is_some_and(|cabling| !cabling.carry(self.index, &mut frame.bytes))
+            {
+                continue;
+            }
             let finished = offloads::finish(frame.bytes, frame.tx_request);
             state.sent.extend(finished.into_iter().map(|bytes| (was_late_ns, bytes)));
         }

@@ -48,6 +48,8 @@ pub enum Fault {
     Drift { node: usize, ppm: i64 },
     /// A node's NIC has a smaller frame pool and smaller rings.
     LimitNic { node: usize, link: bool, pool: usize, ring: usize, for_ns: u64 },
+    /// A node loses its second network. If that has its own NIC, it may also stop accepting frames.
+    CutNetwork { node: usize, is_stuck: bool, for_ns: u64 },
     /// A node is cut off from the register.
     CutRegister { node: usize, for_ns: u64 },
     /// The witness crashes, and restarts from its disk.
@@ -121,6 +123,7 @@ impl Fault {
             Fault::Slow { .. } => "slow node",
             Fault::Drift { .. } => "clock drift",
             Fault::LimitNic { .. } => "reduced NIC resources",
+            Fault::CutNetwork { .. } => "second network lost",
             Fault::BlockPeer { .. } => "link blocked from one peer",
             Fault::CutRegister { .. } => "node cut off from the register",
             Fault::WitnessDown { .. } => "witness down",

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use engine::addr::Addr;
 use replication::MAX_LINKS;
 
-use super::{Fault, HostPlan, MAX_NODES, NODES, Plan, Stack, TimedFault};
+use super::{Fault, HostPlan, MAX_NODES, NODES, Plan, Stack, TimedFault, networks};
 use crate::host::work::{Behavior, Ending, Work};
 use crate::net::{Conditions, Direction, LineId, Router, Station};
 use crate::time::{MS, S};
@@ -72,13 +72,16 @@ impl Version {
 pub fn is_vip(address: IpAddr) -> bool {
     let version = if address.is_ipv4() { Version::V4 } else { Version::V6 };
     (0..replication::MAX_GROUPS as u8).any(|nth| version.nth_vip(nth) == address)
+        || version.address(LAN, networks::VIP) == address
 }
 
-/// Returns whether `address` is a node's own address on the service LAN.
+/// Returns whether `address` is a node's own address on the service LAN or the second network.
 #[must_use]
 pub fn is_node(address: IpAddr) -> bool {
     let version = if address.is_ipv4() { Version::V4 } else { Version::V6 };
-    (1..=MAX_NODES as u8).any(|host| version.address(LAN, host) == address)
+    (1..=MAX_NODES as u8)
+        .flat_map(|node| [node, networks::FIRST_HOST + node])
+        .any(|host| version.address(LAN, host) == address)
 }
 
 pub(super) fn add(plan: &mut Plan, random: &mut Random) {

@@ -86,6 +86,12 @@ impl World {
                     self.nodes[node].repairs.push_back((now_ns + for_ns, Repair::Nics));
                 }
             }
+            Fault::CutNetwork { node, is_stuck, for_ns } => {
+                if let Some(process) = &self.nodes[node].process {
+                    process.lan.cut_second_network(true, is_stuck);
+                    self.nodes[node].repairs.push_back((now_ns + for_ns, Repair::Nics));
+                }
+            }
             Fault::Switchover => {
                 let group = now_ns as usize / 1000 % self.plan.groups().len();
                 let serves = |process: &&Process| matches!(process.role(group), Role::Primary(_));
@@ -283,6 +289,7 @@ impl World {
             Repair::Routing => self.report_sessions(),
             Repair::Drain => self.set_drained(index, false),
             Repair::Nics => {
+                process.lan.cut_second_network(false, false);
                 let nics = [&process.lan].into_iter().chain(&process.links);
                 nics.for_each(|nic| nic.set_limits(Limits::NORMAL));
             }
@@ -292,6 +299,19 @@ impl World {
             }
             Repair::Misconfig => {}
         }
+    }
+
+    /// Checks that a primary has switched over after losing its second network.
+    pub(super) fn check_network_switchover(&mut self) -> super::CheckResult {
+        if !self.plan.machines[0].second_network.is_some_and(|network| network.expects_switchover) {
+            return Ok(());
+        }
+        if !self.processes().any(|(node, process)| node != 0 && process.serves(0)) {
+            return Err("the primary kept the service after losing its second network".into());
+        }
+
+        self.coverage.count("service", "switchover for a lost network");
+        Ok(())
     }
 
     /// Ends all remaining faults.

@@ -66,7 +66,8 @@ impl FaultRecord {
                 (vec![Impact::Blocked { node, peer }], for_ns)
             }
             Fault::LimitNic { node, link: true, for_ns, .. } => (nic(Station::Link(node)), for_ns),
-            Fault::LimitNic { node, link: false, for_ns, .. } => (nic(Station::Lan(node)), for_ns),
+            Fault::LimitNic { node, link: false, for_ns, .. }
+            | Fault::CutNetwork { node, for_ns, .. } => (nic(Station::Lan(node)), for_ns),
             Fault::Reload { revision, .. } => (vec![Impact::Reload { revision }], 1),
             Fault::Switchover | Fault::Resize { .. } => (vec![Impact::Disturbance], 1),
             Fault::Slow { for_ns, .. }

@@ -104,6 +104,15 @@ fn tap(port: &Port<'_>, system: &System, report: &mut Report) {
                    in a container: mkdir -p /dev/net; mknod /dev/net/tun c 10 200";
         report.error(port.area, "/dev/net/tun is missing", fix);
     }
+
+    if let Some(bridge) = port.bridge {
+        match machine::tap::check_bridge(bridge, system) {
+            Ok(()) => {
+                report.ok(port.area, format!("tap {} will join bridge {bridge}", port.device))
+            }
+            Err(message) => report.error(port.area, message, machine::tap::bridge_remedy(bridge)),
+        }
+    }
 }
 
 /// Checks a Hyper-V adapter, which an administrator must bind to the UIO driver.

@@ -19,6 +19,9 @@ pub fn libraries(config: Option<&NodeConfig>, report: &mut Report) {
             required.push(library);
         }
     }
+    if config.iter().flat_map(|config| config.ports()).any(|port| port.bond.is_some()) {
+        required.push("net_bond".to_owned());
+    }
     if is_static() { check_built_in(&required, report) } else { check_plugins(&required, report) }
 }
 

@@ -2,8 +2,6 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use hw_profiles::Profile;
-
 use super::finding::Report;
 use crate::machine::system::System;
 use config::{LinkSettings, NodeConfig};
@@ -18,6 +16,8 @@ pub fn addresses(config: &NodeConfig, system: &System, report: &mut Report) {
     let vips = config.cluster.vips.iter().map(|vip| ("service address", vip));
     let own = config.node.lan.addresses.iter().map(|address| ("node.lan.address", address));
     let own = own.chain(config.node.links.iter().map(|link| ("node.link.address", &link.address)));
+    let further = config.node.networks.iter().flat_map(|network| &network.addresses);
+    let own = own.chain(further.map(|address| ("node.network.address", address)));
     let mut clean = true;
     for (kind, cidr) in vips.chain(own) {
         if local.contains(&cidr.address) {
@@ -36,13 +36,11 @@ pub fn addresses(config: &NodeConfig, system: &System, report: &mut Report) {
     if clean {
         report.ok(ADDRESSES, "none of the node's addresses is assigned in the kernel");
     }
-    let (profiles, node) = (&config.profiles, &config.node);
-    let is_shared = |profile: &Profile| profile.device.is_interface();
-    let ipv6 = node.lan.addresses.iter().any(|address| address.address.is_ipv6());
-    let links = node.links.iter().map(|link| (&link.device, link.address.address.is_ipv6()));
-    let ports = profiles.iter().zip([(&node.lan.device, ipv6)].into_iter().chain(links));
-    for (_, (device, _)) in ports.filter(|(port, (_, ipv6))| is_shared(port) && *ipv6) {
-        kernel_ipv6(device, system, report);
+
+    for port in config.ports().iter().filter(|port| port.profile.device.is_interface()) {
+        if port.addresses.iter().any(|own| own.address.is_ipv6()) {
+            kernel_ipv6(port.device, system, report);
+        }
     }
 }
 

@@ -7,9 +7,8 @@
 use serde::Deserialize;
 
 use super::{finding::Report, process::report_fixed_at_startup};
-use crate::machine::interface;
-use crate::machine::netdev;
 use crate::machine::system::System;
+use crate::machine::{self, Port, interface, netdev};
 use config::NodeConfig;
 
 const AREA: &str = "offloads";
@@ -21,21 +20,26 @@ const SENDER_OFFLOADS: [(&str, &str); 4] = [
     ("gso", "generic-segmentation-offload"),
     ("gro", "generic-receive-offload"),
 ];
-/// Checks the LAN port if it is a kernel interface.
+/// Checks the ports for clients and backends that are kernel interfaces.
 pub fn lan(config: &NodeConfig, system: &System, report: &mut Report) {
-    let device = &config.node.lan.device;
-    if !config.profiles.lan.device.is_interface()
-        || !system.exists(&format!("/sys/class/net/{device}"))
-    {
-        return;
+    for port in machine::ports(config).filter(|port| !port.is_link) {
+        if port.profile.device.is_interface()
+            && system.exists(&format!("/sys/class/net/{}", port.device))
+        {
+            check_port(&port, config, system, report);
+        }
     }
+}
+
+fn check_port(port: &Port<'_>, config: &NodeConfig, system: &System, report: &mut Report) {
+    let device = port.device;
     if system.run("ethtool", &["--version"]).is_err() {
         let message = "cannot check offloads: ethtool is not installed";
         report.warn(AREA, message, "apt-get install ethtool");
         return;
     }
-    check_local(config, system, report);
-    if config.profiles.lan.takes_kernel_offloads()
+    check_local(port, config, system, report);
+    if port.profile.takes_kernel_offloads()
         || system.exists(&format!("/sys/class/net/{device}/device"))
     {
         return;
@@ -54,14 +58,13 @@ pub fn lan(config: &NodeConfig, system: &System, report: &mut Report) {
 }
 
 /// Checks receive coalescing on the local interface, which the node disables itself at startup.
-fn check_local(config: &NodeConfig, system: &System, report: &mut Report) {
-    let device = &config.node.lan.device;
+fn check_local(port: &Port<'_>, config: &NodeConfig, system: &System, report: &mut Report) {
+    let device = port.device;
     let features = match netdev::features(system, None, device) {
         Ok(features) => features,
         Err(error) => return report.note(AREA, format!("cannot check offloads: {error}")),
     };
-    match &interface::offloads_to_disable(&features, config.profiles.lan.takes_kernel_offloads())[..]
-    {
+    match &interface::offloads_to_disable(&features, port.profile.takes_kernel_offloads())[..] {
         [] => report
             .ok(AREA, format!("the offload settings of {device} are compatible with its port")),
         on => {

@@ -6,6 +6,7 @@ use std::{
 };
 
 use super::finding::Report;
+use crate::machine;
 use crate::machine::FIX_COMMAND;
 use crate::machine::system::{System, is_writable};
 use config::{Etcd, NodeConfig, Register};
@@ -50,9 +51,7 @@ pub fn permissions(config: Option<&NodeConfig>, system: &System, report: &mut Re
 
 fn has_nic_without_iommu(config: Option<&NodeConfig>, system: &System) -> bool {
     let Some(config) = config else { return false };
-    let links = config.node.links.iter().map(|link| &link.device);
-    let devices = [&config.node.lan.device].into_iter().chain(links);
-    devices.zip(config.profiles.iter()).any(|(device, profile)| {
+    machine::ports(config).any(|machine::Port { device, profile, .. }| {
         let directory = format!("/sys/bus/pci/devices/{device}");
         profile.device.attach == Attach::Pci
             && system.exists(&directory)

@@ -58,10 +58,8 @@ pub fn suggest_config(system: &System, report: &mut Report) -> Option<String> {
 
 /// Returns candidate `device` values for this profile: the free ports that the node does not use yet.
 pub fn devices(profile: &Profile, config: &NodeConfig, system: &System) -> Vec<String> {
-    let node = &config.node;
-    let is_new = |device: &String| {
-        *device != node.lan.device && node.links.iter().all(|link| link.device != *device)
-    };
+    let used = config.ports();
+    let is_new = |device: &String| used.iter().all(|port| !port.devices().contains(device));
     let device = |port: Port| match profile.device.attach {
         Attach::Pci => port.nic.map(|(address, _)| address),
         Attach::Vdev => port.interface,

@@ -23,6 +23,14 @@ pub fn render(report: &LatencyReport, per_core: bool) -> String {
     let age = text::duration_us(report.now_us.saturating_sub(report.since_us));
     let begin = if report.since_us == 0 { "node startup" } else { "the last reset" };
     let mut text = format!("recorded since {begin}, {age} ago\n");
+    if report.untimed_packets > 0 {
+        let count = text::count(report.untimed_packets);
+        let _ = writeln!(
+            text,
+            "not included: {count} packets that the kernel forwarded, which the node cannot time"
+        );
+    }
+
     let workers = report.workers.len();
     let _ = match workers {
         1 => writeln!(text, "\n{}", render_all(&report.all)),
@@ -147,7 +155,13 @@ mod tests {
             [("gate_ns".to_owned(), gate), ("poll_ns".to_owned(), Distribution::default())].into();
         let worker =
             WorkerLatency { index: 0, core: Some(3), distributions: distributions.clone() };
-        LatencyReport { now_us: 5_000_000, since_us: 0, all: distributions, workers: vec![worker] }
+        LatencyReport {
+            untimed_packets: 0,
+            now_us: 5_000_000,
+            since_us: 0,
+            all: distributions,
+            workers: vec![worker],
+        }
     }
 
     #[test]

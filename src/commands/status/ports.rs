@@ -1,10 +1,11 @@
 //! Formats the status of the node's NICs, on a single line if there are no problems.
 
-use admin::PortStatus;
+use admin::{BondMemberStatus, NetworkStatus, PortStatus};
 
 use crate::output::text;
 
-/// Returns a line with the link state of all ports, followed by a line for each port that has lost frames.
+/// Returns a line with the link state of all ports, followed by a line for each bond, and for each port that has lost
+/// frames.
 pub fn lines(ports: &[PortStatus]) -> Vec<String> {
     let links: Vec<String> = ports.iter().map(link).collect();
     let losses = ports.iter().filter_map(|port| {
@@ -12,7 +13,36 @@ pub fn lines(ports: &[PortStatus]) -> Vec<String> {
         Some(format!("{} ({}): {losses}", port.name, text::printable(&port.device)))
     });
     let links = (!ports.is_empty()).then(|| links.join(", "));
-    links.into_iter().chain(losses).collect()
+    links.into_iter().chain(ports.iter().filter_map(bond)).chain(losses).collect()
+}
+
+fn bond(port: &PortStatus) -> Option<String> {
+    let describe = |member: &BondMemberStatus| {
+        let state = match member {
+            BondMemberStatus { carrier: false, .. } => "HAS NO CARRIER",
+            BondMemberStatus { up: false, .. } => "IS NOT AGGREGATED (check LACP on the switch)",
+            BondMemberStatus { active: false, .. } => "standby",
+            _ => "active",
+        };
+        format!("{} {state}", text::printable(&member.device))
+    };
+
+    let members = Vec::from_iter(port.members.iter().map(describe));
+    (!members.is_empty()).then(|| format!("{} bond: {}", port.name, members.join(", ")))
+}
+
+/// Returns a line for each further network.
+pub fn networks(networks: &[NetworkStatus]) -> Vec<String> {
+    let describe = |NetworkStatus { name, port, vlan, up }: &NetworkStatus| {
+        let vlan = vlan.map_or(String::new(), |vlan| format!("VLAN {vlan} of "));
+        let state = match up {
+            Some(true) => "up",
+            Some(false) => "DOWN (check the cable, the switch port and the VLAN)",
+            None => "untested",
+        };
+        format!("{name} on {vlan}port {port}: {state}")
+    };
+    networks.iter().map(describe).collect()
 }
 
 fn link(port: &PortStatus) -> String {

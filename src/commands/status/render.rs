@@ -81,6 +81,7 @@ impl Overview {
         }
 
         self.lines("ports", ports::lines(&status.ports));
+        self.lines("networks", ports::networks(&status.networks));
         // A missing carrier is already reported on the ports line.
         let carrier = status.ports.first().is_none_or(|lan| lan.carrier);
         if member.lan == LanState::Silent && carrier {

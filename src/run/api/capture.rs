@@ -15,6 +15,7 @@ use admin::{
     CaptureRequest, CaptureStream, Filter, RequestError, Unavailable,
     filter::{Compare, Expression, Network, Side as End},
 };
+use config::NodeConfig;
 use engine::settings::ServiceSettings;
 use tokio::sync::mpsc::{self, error::TrySendError};
 use tracing::info;
@@ -59,19 +60,21 @@ impl Captures {
         self.running.load(Ordering::Relaxed)
     }
 
-    /// Starts a capture on the port named `device`.
+    /// Starts a capture on all networks.
     ///
     /// # Errors
     /// Fails if another capture is running, the filter does not apply to packets, or a poll loop is stuck.
     pub fn start(
         &self,
         (filter, request): (&Filter, CaptureRequest),
-        (device, services): (&str, &[ServiceSettings]),
+        config: &NodeConfig,
         workers: Vec<WakingSender<Query>>,
         clock: MonotonicClock,
     ) -> Result<CaptureStream, RequestError> {
-        let condition =
-            filter.expression().map(|expression| condition(expression, services)).transpose();
+        let condition = filter
+            .expression()
+            .map(|expression| condition(expression, &config.cluster.services))
+            .transpose();
         let condition = condition.map_err(RequestError::BadRequest)?;
         if self.running.swap(true, Ordering::Acquire) {
             let message =
@@ -81,14 +84,20 @@ impl Captures {
         let running = Running(Arc::clone(&self.running));
         let snap_len = request.snaplen as usize;
         let settings = CaptureConfig { condition, snap_len, capacity: RING_BYTES };
+        let topology = Arc::new(config.node.topology());
         let mut taps = Taps { workers, readers: Vec::new(), _running: running };
         for worker in &taps.workers {
-            let (tap, reader) = capture::channel(&settings);
+            let (mut tap, reader) = capture::channel(&settings);
+            tap.topology = Some(Arc::clone(&topology));
             send_query(worker, |reply| Query::Capture(Some(Box::new(tap)), reply))?;
             taps.readers.push(reader);
         }
         let mut file = Vec::new();
-        pcapng::header(&mut file, device, "service LAN", request.snaplen);
+        pcapng::header(&mut file, &config.node.lan.device, "service LAN", request.snaplen);
+        for network in &config.node.networks {
+            pcapng::interface(&mut file, &network.name, &network.device, request.snaplen);
+        }
+
         let (chunks, stream) = mpsc::channel(MAX_QUEUED_CHUNKS);
         let recording = Recording::new(request, taps, clock, file);
         thread::Builder::new()
@@ -197,6 +206,7 @@ impl Recording {
         for frame in self.pending.drain(..count) {
             let start_len = self.chunk.len();
             let packet = pcapng::Packet {
+                interface: frame.network.into(),
                 time: self.origin + Duration::from_nanos(frame.time_ns),
                 outbound: frame.direction == Direction::Sent,
                 wire_len: frame.wire_len,

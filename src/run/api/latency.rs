@@ -17,6 +17,7 @@ pub fn report(summaries: &[LatencySummary], cores: &[u16], now_us: u64) -> Laten
         since_us: summaries.iter().map(|summary| summary.since_us).min().unwrap_or(0),
         all: distributions(&all),
         workers: summaries.iter().map(worker).collect(),
+        untimed_packets: summaries.iter().map(|summary| summary.untimed_packets).sum(),
     }
 }
 
@@ -52,7 +53,7 @@ mod tests {
     fn summary(worker: u16, since_us: u64, gate_ns: &[u64]) -> LatencySummary {
         let mut latency = Latency::default();
         gate_ns.iter().for_each(|value| latency.gate_ns.saturating_record(*value));
-        LatencySummary { worker, since_us, latency }
+        LatencySummary { worker, since_us, latency, untimed_packets: 0 }
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! The data source of the admin API. Queries the poll loops and the members, and combines their replies.
 
 mod backends;
+mod networks;
 mod peers;
 mod removed;
 
@@ -226,6 +227,7 @@ impl AdminSource for Sources {
             members.iter().zip(summaries.chunks(cores)).filter(|_| members.len() > 1);
         let vip = |vip| self.vip_status(vip, &loaded.config, &summaries);
         let worker = |first| self.worker_status(first, &summaries);
+        let ports = self.nics.ports();
 
         Ok(Status {
             version: env!("CARGO_PKG_VERSION").into(),
@@ -246,7 +248,8 @@ impl AdminSource for Sources {
             link: link(&summaries, now_us),
             handover: handover(&summaries),
             register: self.register.as_ref().map(register::Handle::status),
-            ports: self.nics.ports(),
+            networks: networks::status(&loaded.config, &ports, members[0].network_outcomes),
+            ports,
             fast_path: self
                 .fast_path
                 .as_ref()
@@ -364,8 +367,7 @@ impl AdminSource for Sources {
         request: CaptureRequest,
     ) -> Result<CaptureStream, RequestError> {
         let config = &self.configs.current().config;
-        let target = (config.node.lan.device.as_str(), &config.cluster.services[..]);
-        self.captures.start((filter, request), target, self.workers_of(0).to_vec(), self.clock)
+        self.captures.start((filter, request), config, self.workers_of(0).to_vec(), self.clock)
     }
 }
 

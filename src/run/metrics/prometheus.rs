@@ -369,6 +369,20 @@ fn ports(status: &Status, metrics: &mut Metrics) {
             let name = format!("port_{name}_total");
             metrics.add("counter", &name, help, &labels, value as f64);
         }
+
+        for member in &port.members {
+            let labels = [("port", &*port.name), ("device", &member.device)];
+            let help =
+                "Whether a bond member has a carrier and, with LACP, belongs to the aggregate.";
+            metrics.gauge("bond_member_up", help, &labels, number(member.up));
+        }
+    }
+
+    for network in &status.networks {
+        let Some(up) = network.up else { continue };
+        let labels = [("network", &*network.name), ("port", &network.port)];
+        let help = "Whether a further network has a carrier and a neighbor that replies. Absent while untested.";
+        metrics.gauge("network_up", help, &labels, number(up));
     }
 }
 
@@ -490,7 +504,7 @@ fn tls(tls: &TlsStatus, peers: &[controlplane::status::PeerStatus], metrics: &mu
 #[cfg(test)]
 mod tests {
     use admin::WorkerStatus;
-    use worker::{latency::Latency, query::LatencySummary};
+    use worker::query::LatencySummary;
 
     use super::*;
     use crate::{commands::status::testing, run::api::latency};
@@ -576,8 +590,7 @@ mod tests {
                 state ^= state << 17;
                 state >> (state % 64)
             };
-            let mut recorded =
-                LatencySummary { worker: 0, since_us: 0, latency: Latency::default() };
+            let mut recorded = LatencySummary::default();
             let mut before = BTreeMap::new();
             for step in 0..50 {
                 recorded.latency.gate_ns.saturating_record_n(random(), random() % 1000);

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use admin::{Counters, RegisterStatus, WorkerStatus};
 use engine::{guard::GuardCounters, pool::PoolCounts};
 use replication::SessionCounters;
-use worker::{latency::Latency, query::LatencySummary};
+use worker::query::LatencySummary;
 
 use super::prometheus;
 use crate::{commands::status::testing, run::api::latency};
@@ -23,6 +23,8 @@ pub fn all_metrics() -> String {
     status.register = Some(RegisterStatus::Etcd(Default::default()));
     status.member.announcers = Some(Default::default());
     status.fast_path = Some(admin::FastPathStatus { off_reason: None, connections: 0 });
+    status.ports[0].members = vec![Default::default()];
+    status.networks = vec![admin::NetworkStatus { up: Some(true), ..Default::default() }];
     status.services[0].counters = GuardCounters::default().iter().collect();
     let pool = PoolCounts::default();
     status.pools[0].counters = named("", pool.iter().chain(pool.replay.iter()));
@@ -40,7 +42,7 @@ pub fn all_metrics() -> String {
     counters.extend(named("tcp_", engine::counters::Stats::default().iter()));
     let gauges = named("", [("neighbours", 0)]);
     status.workers.push(WorkerStatus { counters, gauges, ..WorkerStatus::default() });
-    let latency = LatencySummary { worker: 0, since_us: 0, latency: Latency::default() };
+    let latency = LatencySummary::default();
     prometheus::text(&status, &latency::report(&[latency], &[0], 0))
 }
 

@@ -184,7 +184,12 @@ impl NameTable {
 
     fn handle_result(&mut self, (name, kind, result): Lookup) {
         let Some(host) = self.hosts.get_mut(&name) else { return };
-        host.record(kind, result, |ip| self.loaded.config.validate_backend(ip), Instant::now());
+        host.record(
+            kind,
+            result,
+            |ip| self.loaded.config.validate_backend(&name, ip),
+            Instant::now(),
+        );
         let Some(problem) = host.new_fault() else { return };
         let backends = self.groups.iter().filter(|group| group.host == name);
         let backends: Vec<String> = backends.map(NameGroup::label).collect();

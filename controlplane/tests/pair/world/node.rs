@@ -58,6 +58,7 @@ impl Node {
     pub(super) fn report(&self, now_us: u64) -> Report {
         let serves = matches!(self.directive.role, Role::Primary(_));
         Report {
+            networks: Default::default(),
             stalled_for_us: now_us - self.last_poll_us,
             checks: contract::Outcomes::default(),
             awaits_checks: false,

@@ -12,13 +12,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use rtrb::{Consumer, Producer, RingBuffer};
 
 use crate::counters::Counter;
+use crate::networks::{LAN, Topology};
 use crate::nic::{BURST, Frame};
 
 use condition::{Condition, Selection};
 
-/// Length of the header that precedes each frame in the ring: timestamp, length on the wire, captured length, direction
-/// and drop reason.
-const HEADER_LEN: usize = 18;
+/// Length of the header that precedes each frame in the ring: timestamp, length on the wire, captured length, direction,
+/// network and drop reason.
+const HEADER_LEN: usize = 19;
 /// The drop reason of a frame that was not dropped.
 const NOT_DROPPED: u8 = u8::MAX;
 
@@ -44,6 +45,8 @@ pub struct CaptureConfig {
 #[derive(Debug)]
 pub struct Tap {
     selection: Selection,
+    /// Without a topology, all frames are attributed to the service LAN.
+    pub topology: Option<Arc<Topology>>,
     snap_len: usize,
     ring: Producer<u8>,
     lost: Arc<AtomicU64>,
@@ -71,6 +74,8 @@ pub struct Captured {
     /// Timestamp on the node's clock, in nanoseconds.
     pub time_ns: u64,
     pub direction: Direction,
+    /// The index of the frame's network.
+    pub network: u8,
     /// The drop reason, if the node dropped the frame.
     pub dropped: Option<Counter>,
     /// Length of the frame on the wire in bytes, excluding the FCS.
@@ -92,6 +97,7 @@ pub fn channel(config: &CaptureConfig) -> (Tap, Reader) {
     let lost = Arc::new(AtomicU64::new(0));
     let entry = || Entry(Vec::with_capacity(HEADER_LEN + config.snap_len));
     let tap = Tap {
+        topology: None,
         selection: Selection::new(config.condition.clone()),
         snap_len: config.snap_len,
         ring,
@@ -115,6 +121,7 @@ impl Tap {
     /// Copies a received frame that matched the filter. Call [`handled`](Self::handled) next to record its outcome.
     pub(crate) fn received(&mut self, frame: &[u8]) {
         self.received.fill(self.now_ns, Direction::Received, frame, self.snap_len);
+        self.received.set_network(self.network_of(frame));
     }
 
     /// Commits the frame last passed to `received` to the ring, along with its drop reason, if any.
@@ -139,8 +146,22 @@ impl Tap {
         }
     }
 
+    /// Captures a frame that was dropped because it does not belong to the network of its arrival.
+    pub(crate) fn rejected(&mut self, network: usize, frame: &[u8], reason: Counter) {
+        if self.selection.selects(Direction::Received, frame) {
+            self.received(frame);
+            self.received.set_network(network);
+            self.handled(Some(reason));
+        }
+    }
+
+    fn network_of(&self, frame: &[u8]) -> usize {
+        self.topology.as_ref().and_then(|topology| topology.network_of(frame)).unwrap_or(LAN)
+    }
+
     fn put(&mut self, direction: Direction, frame: &[u8], dropped: Option<Counter>) {
         self.other.fill(self.now_ns, direction, frame, self.snap_len);
+        self.other.set_network(self.network_of(frame));
         self.other.set_reason(dropped);
         push(&mut self.ring, &self.other, &self.lost);
     }
@@ -153,8 +174,12 @@ impl Entry {
         self.0.extend_from_slice(&now_ns.to_le_bytes());
         self.0.extend_from_slice(&(frame.len() as u32).to_le_bytes());
         self.0.extend_from_slice(&(captured.len() as u32).to_le_bytes());
-        self.0.extend_from_slice(&[direction as u8, NOT_DROPPED]);
+        self.0.extend_from_slice(&[direction as u8, LAN as u8, NOT_DROPPED]);
         self.0.extend_from_slice(captured);
+    }
+
+    fn set_network(&mut self, network: usize) {
+        self.0[HEADER_LEN - 2] = network as u8;
     }
 
     fn set_reason(&mut self, dropped: Option<Counter>) {
@@ -186,8 +211,7 @@ impl Iterator for Reader {
         let mut header = [0; HEADER_LEN];
         // Entries are written atomically, so the frame is available whenever its header is.
         self.ring.pop_entire_slice(&mut header).ok()?;
-        let [time @ .., _, _, _, _, _, _, _, _, _, _] = header;
-        let [.., w0, w1, w2, w3, t0, t1, t2, t3, direction, dropped] = header;
+        let [time @ .., w0, w1, w2, w3, t0, t1, t2, t3, direction, network, dropped] = header;
         let mut bytes = vec![0; u32::from_le_bytes([t0, t1, t2, t3]) as usize];
         self.ring.pop_entire_slice(&mut bytes).ok()?;
         Some(Captured {
@@ -197,6 +221,7 @@ impl Iterator for Reader {
                 1 => Direction::Sent,
                 _ => Direction::DroppedLater,
             },
+            network,
             dropped: Counter::ALL.get(usize::from(dropped)).copied(),
             wire_len: u32::from_le_bytes([w0, w1, w2, w3]),
             bytes,
@@ -218,6 +243,7 @@ mod tests {
         tap.now_ns = 7;
         tap.dropped(Direction::Sent, &[9; 60], Counter::drop_tx_full);
         let expected = Captured {
+            network: 0,
             time_ns: 7,
             direction: Direction::Sent,
             dropped: Some(Counter::drop_tx_full),

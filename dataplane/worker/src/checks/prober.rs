@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use arrayvec::ArrayVec;
 use engine::addr::{Addr, Endpoint};
 use engine::content::Content;
 use engine::egress::Egress;
@@ -21,6 +20,7 @@ use super::fault::{Excerpt, Fault};
 use super::findings::{FIRST_PORT, Findings, PORTS};
 use super::health::Health;
 use super::https::{Session, TlsJobs};
+use crate::config::NetworkConfig;
 
 /// Initial shard time. The offset ensures that a timestamp of zero is well in the past.
 const ORIGIN_US: u64 = 1_000_000;
@@ -47,7 +47,7 @@ pub(crate) struct Prober {
     targets: Box<[Target]>,
     /// For each connection, the index of its target, or [`NO_OWNER`].
     owners: Box<[u32]>,
-    own: ArrayVec<Addr, 2>,
+    network: NetworkConfig,
     /// Offset of the most recently used local port from `FIRST_PORT`.
     next_port: u16,
     started_us: Option<u64>,
@@ -113,8 +113,8 @@ pub struct Finding {
 }
 
 impl Prober {
-    /// Creates a prober that connects from the `own` addresses. `seed` varies the local ports across restarts.
-    pub fn new(findings: Arc<Findings>, own: impl IntoIterator<Item = Addr>, seed: u64) -> Prober {
+    /// Creates a prober that connects from the node's addresses. `seed` varies the local ports across restarts.
+    pub fn new(findings: Arc<Findings>, network: NetworkConfig, seed: u64) -> Prober {
         let mut targets = Vec::with_capacity(findings.remotes.len());
         for (check, (_, backends)) in findings.pools().enumerate() {
             for backend in 0..backends.len() {
@@ -136,7 +136,7 @@ impl Prober {
             commands: CommandJobs::new(targets.len()),
             loss_reports: 0,
             targets: targets.into(),
-            own: own.into_iter().collect(),
+            network,
             next_port: (seed % u64::from(PORTS)) as u16,
             started_us: None,
             due_us: 0,
@@ -416,7 +416,7 @@ impl Prober {
     /// Opens a check's connection from the next free local port, and starts its connect timeout.
     fn connect(&mut self, now_us: u64, index: usize, remote: Endpoint) {
         let timeout_us = self.check(index).connect_timeout_us();
-        let Some(&own) = self.own.iter().find(|own| own.is_same_version(&remote.addr)) else {
+        let Some(own) = self.network.own_address_for(remote.addr).map(|own| own.address) else {
             return;
         };
 

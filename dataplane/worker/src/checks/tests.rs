@@ -110,7 +110,7 @@ impl World {
         });
         World {
             now_us: 0,
-            prober: Prober::new(Arc::clone(&findings), [NODE.parse().unwrap()], 7),
+            prober: Prober::new(Arc::clone(&findings), lan(), 7),
             findings,
             backend: Shard::with_settings(0, config.build().unwrap(), Arc::new(Content::default())),
             script,
@@ -234,6 +234,12 @@ fn unexpected(bytes: &[u8]) -> Fault {
     Fault::Unexpected(Excerpt::new(bytes))
 }
 
+fn lan() -> crate::NetworkConfig {
+    let own =
+        crate::AddressConfig { address: NODE.parse().unwrap(), prefix_len: 24, gateway: None };
+    crate::NetworkConfig::new(own, [own.address; 0])
+}
+
 #[test]
 fn response_sets_state_and_connection_closes_cleanly() {
     let closing = |response| Script { response, closes: true, ..Script::default() };
@@ -352,7 +358,7 @@ fn checks_are_spread_over_the_interval() {
     let backends: Vec<_> = (1..=200).map(backend).collect();
     let slow = PoolCheck { every_us: 4_000_000, ..check(CheckKind::Connect) };
     let findings = Arc::new(Findings::new(&[slow], &[PoolSettings::new("pool", &backends)]));
-    let mut prober = Prober::new(findings, [NODE.parse().unwrap()], 1);
+    let mut prober = Prober::new(findings, lan(), 1);
     let mut syns = vec![0; 12];
     for now_us in (0..12_000_000).step_by(10_000) {
         let mut wire = Wire::default();
@@ -515,7 +521,7 @@ fn results_survive_a_pool_change() {
     let backend = |last| Endpoint { addr: Addr::from_ipv4_octets([10, 77, 0, last]), port: PORT };
     let pool = PoolSettings::new("pool", &[backend(19), backend(20)]);
     let findings = Arc::new(Findings::new(&[check(CheckKind::Connect)], &[pool]));
-    let mut prober = Prober::new(Arc::clone(&findings), [NODE.parse().unwrap()], 7);
+    let mut prober = Prober::new(Arc::clone(&findings), lan(), 7);
     prober.inherit_results(Some(&world.prober));
     let (_, known) = findings.pools().next().unwrap();
     assert_eq!(known.collect::<Vec<_>>(), [None, Some(true)]);
@@ -556,7 +562,7 @@ fn results_are_looked_up_in_the_right_pool() {
     let checks = [first.clone(), PoolCheck { name: "b".into(), pool: 1, ..first.clone() }];
     let mut world = World::new(first, PORT, Script::default());
     world.findings = Arc::new(Findings::new(&checks, &pools));
-    world.prober = Prober::new(Arc::clone(&world.findings), [NODE.parse().unwrap()], 7);
+    world.prober = Prober::new(Arc::clone(&world.findings), lan(), 7);
     world.run_for(900_000);
     assert_eq!([0, 1].map(|check| world.findings.all_are_down(check)), [false, true]);
     assert_eq!([0, 1].map(|check| world.prober.fault(check, 0)), [None, Some(Fault::Refused)]);
@@ -602,8 +608,7 @@ fn changed_check_discards_only_down_results() {
         let backend = Endpoint { addr: BACKEND.parse().unwrap(), port };
         let checks = [change(check(http()))];
         let findings = Arc::new(Findings::new(&checks, &[PoolSettings::new("pool", &[backend])]));
-        Prober::new(Arc::clone(&findings), [NODE.parse().unwrap()], 7)
-            .inherit_results(Some(&world.prober));
+        Prober::new(Arc::clone(&findings), lan(), 7).inherit_results(Some(&world.prober));
         findings.pools().next().unwrap().1.next().unwrap()
     };
     let good = Script { response: b"HTTP/1.1 200 OK\r\n", closes: true, ..Script::default() };

@@ -80,10 +80,12 @@ impl<N: Nic> Group<N> {
 
     fn read_latency(after: AfterReading, now_us: u64, io: &mut Io<N>) -> LatencySummary {
         let (latency, since_us) = (io.recorder.latency().clone(), io.recorder.since_us());
+        let untimed_packets = io.counters.offloaded - io.recorder.offloaded_before;
         if after == AfterReading::Reset {
             io.recorder.reset(now_us);
+            io.recorder.offloaded_before = io.counters.offloaded;
         }
-        LatencySummary { worker: io.index, since_us, latency }
+        LatencySummary { worker: io.index, since_us, latency, untimed_packets }
     }
 
     fn summary(&self, now_us: u64, io: &Io<N>) -> Summary {
@@ -103,7 +105,7 @@ impl<N: Nic> Group<N> {
         let mut counters = io.counters;
         counters.include_offloaded();
         for port in [lan].into_iter().chain(links) {
-            port.nic.add_drops(&mut counters);
+            port.add_drops(&mut counters);
         }
 
         // A worker's groups share its counters and events, so only the first group reports them.

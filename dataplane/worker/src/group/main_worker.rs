@@ -10,6 +10,7 @@ use crate::io::port::Destination;
 use crate::io::{Io, Ownership};
 use crate::mailbox::WorkerReport;
 use crate::monitor::CheckSummary;
+use crate::networks::NetworkProbes;
 use crate::nic::Nic;
 use crate::replica::Replica;
 
@@ -93,6 +94,13 @@ impl MainWorker {
             lan: io.probe.as_ref().map(LanProbe::report),
             conflict_us: conflict.and_then(|conflict| conflict.last_seen_us()),
             served_elsewhere_us: conflict.and_then(|conflict| conflict.served_elsewhere_us),
+            networks: io
+                .ports
+                .lan
+                .network_probes
+                .as_ref()
+                .map(NetworkProbes::outcomes)
+                .unwrap_or_default(),
             checks: checks.outcomes,
             awaits_checks: checks.awaits_results,
             forwards,

@@ -11,7 +11,7 @@ use crate::io::classify::{Class, classify, common_case_segment, is_for_service, 
 use crate::io::port::is_addressed_to;
 use crate::io::{ControlFrame, Io, MAIN_WORKER};
 use crate::mailbox::worker_of_channel;
-use crate::nic::{BURST, Frame, Nic, RxChecksum};
+use crate::nic::{BURST, Frame, Nic, RxChecksum, vlan};
 use crate::replica::flood::{FRAMES_PER_ITERATION, NextBuffered};
 use crate::replica::shards::Waiting;
 
@@ -313,11 +313,5 @@ fn observe_peer<N: Nic>(now_us: u64, path: Path, source: Addr, frame: &N::Frame,
 /// Removes a priority tag, which is an IEEE 802.1Q tag with VLAN ID 0.
 #[inline]
 pub(crate) fn strip_priority(frame: &mut impl Frame) {
-    let [.., 0x81, 0x00, control, 0] = frame.bytes().get(..16).unwrap_or_default() else { return };
-    if control & 0x0f == 0 {
-        let bytes = frame.bytes_mut();
-        bytes.copy_within(16.., 12);
-        let len = bytes.len() - 4;
-        frame.truncate(len);
-    }
+    vlan::strip(frame, 0);
 }

@@ -10,12 +10,13 @@ use crossbeam::channel::{SendTimeoutError, Sender, TrySendError};
 use replication::MAX_LINKS;
 use rustix::event::{EventfdFlags, PollFd, PollFlags, Timespec, eventfd, poll};
 
+use crate::networks::MAX_NETWORKS;
 use crate::nic::Nic;
 
 const RUNNING: u8 = 0;
 const BLOCKED: u8 = 1;
 const WOKEN: u8 = 2;
-const MAX_PORTS: usize = MAX_LINKS + 1;
+const MAX_PORTS: usize = MAX_LINKS + MAX_NETWORKS;
 
 /// Wakes one worker. As with [`Thread::unpark`](std::thread::Thread::unpark), a wake-up of a running worker ends its next
 /// wait, so none is lost. Only waking a blocked worker takes a system call.

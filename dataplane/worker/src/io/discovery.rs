@@ -64,8 +64,9 @@ impl<N: Nic> Io<N> {
         let port = self.ports.at(path);
 
         // As with ARP, a backup learns from solicitations for a VIP, so the clients are resolved at
-        // a takeover.
+        // a takeover. Link-local addresses are ambiguous, so only those of the service LAN are learned.
         if let Some(mac) = solicitation.source_mac
+            && port.net.locate(source) == port.net.locate(solicitation.target.into())
             && port.net.on_link(source)
         {
             port.learn(now_us, source, mac, &mut self.counters);

@@ -16,7 +16,7 @@ pub(crate) mod passing;
 pub(crate) mod port;
 pub(crate) mod responses;
 pub(crate) mod rings;
-mod steer;
+pub(crate) mod steer;
 
 use std::sync::Arc;
 
@@ -183,8 +183,15 @@ impl<N: Nic> Io<N> {
         if self.index != MAIN_WORKER {
             // If the ring is full, the main worker is busy. Dropping is safe, because more replies will follow.
             let _full = self.rings.send(MAIN_WORKER, Handoff::ProbeReply(from));
-        } else if let Some(probe) = &mut self.probe {
+            return;
+        }
+
+        if let Some(probe) = &mut self.probe {
             probe.record_reply(from);
+        }
+        let lan = &mut self.ports.lan;
+        if let Some(probes) = &mut lan.network_probes {
+            probes.record(lan.net.locate(from), from, true);
         }
     }
 }

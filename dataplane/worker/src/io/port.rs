@@ -5,6 +5,7 @@
 
 mod datagrams;
 mod gathered;
+mod networks;
 mod received;
 mod resolution;
 
@@ -26,6 +27,7 @@ use super::frames::segment_frame;
 use super::limit::RateLimit;
 use super::neighbors::{Lookup, MAX_WAITING, Neighbors, Waiting};
 use super::rings::{Handoff, Rings};
+use crate::networks::{Multiplexer, NetworkProbes};
 use crate::nic::{BURST, Frame, Nic};
 use crate::query::PeersSeen;
 
@@ -35,6 +37,10 @@ pub use self::datagrams::LINK_HASH_MODULUS;
 #[derive(Debug)]
 pub(crate) struct Port<N: Nic> {
     pub nic: N,
+    /// Present if the port has further networks.
+    multiplexer: Option<Box<Multiplexer<N>>>,
+    /// Present on the main worker if the port has further networks.
+    pub network_probes: Option<NetworkProbes>,
     /// The addresses on which this node accepts traffic on this port.
     pub local: Local,
     pub net: NetworkConfig,
@@ -97,6 +103,8 @@ impl<N: Nic> Port<N> {
     ) -> Port<N> {
         Port {
             nic,
+            multiplexer: None,
+            network_probes: None,
             local,
             net,
             peers_seen_us: PeersSeen::default(),
@@ -344,7 +352,7 @@ impl<N: Nic> Port<N> {
     pub fn flush(&mut self, rings: &mut Rings<N::Frame>) {
         let unsent = self.urgent.len() + self.waiting();
         if !self.urgent.is_empty() {
-            self.nic.transmit(&mut self.urgent);
+            networks::transmit(&mut self.nic, self.multiplexer.as_deref_mut(), &mut self.urgent);
         }
         if self.urgent.is_empty() {
             self.offer(rings);
@@ -374,7 +382,7 @@ impl<N: Nic> Port<N> {
                     tap.sent(&self.burst[self.refused..]);
                     self.refused = 0;
                 }
-                self.nic.transmit(&mut self.burst);
+                networks::transmit(&mut self.nic, self.multiplexer.as_deref_mut(), &mut self.burst);
             } else {
                 self.hand_off(rings);
             }

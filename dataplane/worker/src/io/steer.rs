@@ -71,7 +71,7 @@ impl Local {
     }
 }
 
-pub(super) fn destination_of(packet: &[u8]) -> Option<Addr> {
+pub(crate) fn destination_of(packet: &[u8]) -> Option<Addr> {
     match packet.first()? >> 4 {
         6 => packet.get(24..40)?.try_into().ok().map(Addr::from_octets),
         _ => packet.get(16..20)?.try_into().ok().map(Addr::from_ipv4_octets),

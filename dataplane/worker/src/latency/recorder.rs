@@ -23,6 +23,10 @@ pub(crate) struct Recorder {
     ready_ns: u64,
     /// Total number of segments passed to the shards before the current poll.
     segments: u64,
+    /// The total number of forwarded packets that have been recorded.
+    forwarded: u64,
+    /// The number of packets that the kernel had forwarded at the last reset.
+    pub offloaded_before: u64,
     to_nic: Runs,
     logs: Box<[LogState]>,
 }
@@ -49,6 +53,8 @@ impl Recorder {
             began_ns: 0,
             ready_ns: 0,
             segments: 0,
+            forwarded: 0,
+            offloaded_before: 0,
             to_nic: Runs::new(MAX_RUNS),
             logs: (0..groups).map(log).collect(),
         }
@@ -76,6 +82,15 @@ impl Recorder {
 
     pub fn began_ns(&self) -> u64 {
         self.began_ns
+    }
+
+    /// Records the packets that this poll has forwarded on receipt. `total` is cumulative.
+    #[inline]
+    pub fn forwarded(&mut self, total: u64) {
+        if total != self.forwarded {
+            let packets = total - std::mem::replace(&mut self.forwarded, total);
+            self.to_nic.push(Run { rx_ns: Some(self.began_ns), step_ns: self.began_ns, packets });
+        }
     }
 
     /// Records that all required nodes have confirmed the log up to `lsn`.

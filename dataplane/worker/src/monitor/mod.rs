@@ -63,11 +63,7 @@ impl<F: Frame> Monitor<F> {
     pub fn new(runs_checks: bool, node: &WorkerConfig, findings: &Arc<Findings>) -> Monitor<F> {
         let findings = Arc::clone(findings);
         let checker = || Checker {
-            prober: Prober::new(
-                Arc::clone(&findings),
-                node.lan.addresses.iter().map(|own| own.address),
-                node.incarnation.0,
-            ),
+            prober: Prober::new(Arc::clone(&findings), node.lan.clone(), node.incarnation.0),
             watch: Watch::new(findings.checks.len()),
             received: ArrayVec::new(),
         };

@@ -39,6 +39,15 @@ impl DpdkNic {
         DpdkNic { queues, tunnel: None, pool, gso_pool, mac, mtu: port.mtu(), offloads }
     }
 
+    /// Gives up the transmit offloads that `other` lacks, so that this NIC's frames can leave there.
+    pub fn restrict_offloads(&mut self, other: &DpdkNic) {
+        self.offloads.tx_ipv4_checksum &= other.offloads.tx_ipv4_checksum;
+        self.offloads.tx_tcp_checksum &= other.offloads.tx_tcp_checksum;
+        self.offloads.tso &= other.offloads.tso;
+        self.offloads.ipv4_only |= other.offloads.ipv4_only;
+        self.gso_pool = self.gso_pool.filter(|_| self.offloads.tso);
+    }
+
     /// Creates a share of a link without a port.
     #[must_use]
     pub fn for_tunnel(
@@ -77,6 +86,12 @@ impl Nic for DpdkNic {
 
     fn has_queues(&self) -> bool {
         self.queues.is_some() || self.tunnel.is_some()
+    }
+
+    fn maintain(&mut self) {
+        if let Some(queues) = &mut self.queues {
+            queues.tx.maintain();
+        }
     }
 
     fn set_tunnel_peers(&mut self, hosts: &[IpAddr]) {
@@ -204,6 +219,16 @@ impl Frame for Mbuf {
     #[inline]
     fn reuse(&mut self) {
         self.clear_offloads();
+    }
+
+    #[inline]
+    fn insert_vlan(&mut self, id: u16) -> bool {
+        dpdk::vlan::insert(self, id)
+    }
+
+    #[inline]
+    fn strip_vlan(&mut self, id: u16) {
+        dpdk::vlan::strip(self, id);
     }
 
     #[inline]

@@ -75,6 +75,12 @@ impl<T: Send> Frame for MemoryFrame<T> {
     fn request_tx_checksum(&mut self, tx_request: TxChecksum) {
         self.tx_request = Some(tx_request);
     }
+
+    fn insert_vlan(&mut self, id: u16) -> bool {
+        // A real buffer has headroom for the tag.
+        self.capacity = self.capacity.max(self.bytes.len() + super::vlan::TAG_LEN);
+        super::vlan::insert(self, id)
+    }
 }
 
 /// The network side of a [`MemoryNic`].

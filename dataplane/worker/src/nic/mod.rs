@@ -6,6 +6,7 @@ pub mod dpdk;
 pub mod memory;
 pub mod tunnel;
 pub mod tunnels;
+pub mod vlan;
 
 use std::net::IpAddr;
 use std::os::fd::BorrowedFd;
@@ -96,6 +97,16 @@ pub trait Frame: Send + Sized {
     fn reuse(&mut self);
     /// Requests transmit offloads for the frame. Only offloads that [`Nic::offloads`] advertises may be requested.
     fn request_tx_checksum(&mut self, request: TxChecksum);
+
+    /// Inserts a VLAN tag. Returns false and leaves the frame unchanged if there is no space.
+    fn insert_vlan(&mut self, id: u16) -> bool {
+        vlan::insert(self, id)
+    }
+
+    /// Removes the frame's VLAN tag if it has this ID.
+    fn strip_vlan(&mut self, id: u16) {
+        vlan::strip(self, id);
+    }
 }
 
 /// One worker's handle to a port: a receive queue, a transmit queue and a frame pool.
@@ -110,6 +121,9 @@ pub trait Nic {
     /// worker receives and transmits on its behalf.
     fn has_queues(&self) -> bool;
     fn add_drops(&self, _counters: &mut Counters) {}
+    /// Lets the driver send its own frames, such as those of LACP. Called every few milliseconds.
+    fn maintain(&mut self) {}
+
     /// Replaces the addresses of the peers' hosts, if this handle has a [`tunnel`].
     fn set_tunnel_peers(&mut self, _hosts: &[IpAddr]) {}
     /// Receives pending frames, up to the remaining capacity of `into`.

@@ -14,6 +14,7 @@ use crate::idle::spin::Spin;
 use crate::idle::waker::Waker;
 use crate::idle::{IdleAction, Idler, sharing};
 use crate::io::MAIN_WORKER;
+use crate::io::port::Port;
 use crate::nic::Nic;
 use crate::replica::Replica;
 
@@ -84,7 +85,7 @@ impl<N: Nic, S: ControlPlane> Worker<N, S> {
         };
         let ports = &mut self.io.ports;
         let ports = ports.links.iter_mut().chain(watches_lan.then_some(&mut ports.lan));
-        let nics = ports.map(|port| &mut port.nic);
+        let nics = ports.flat_map(Port::nics);
         self.wakers[usize::from(self.io.index)].wait(nics, timeout_us, poll_us);
     }
 

@@ -194,7 +194,7 @@ fn probe_reply_counts_on_any_worker() {
     let manual = Manual::new(PROBING);
     let shares = |lan| {
         let (link, _) = MemoryNic::new(mac(0, 2), 1500);
-        Shares { lan, links: [link].into_iter().collect() }
+        Shares { lan, further: Vec::new(), links: [link].into_iter().collect() }
     };
     let (first, lan) = MemoryNic::new(mac(0, 1), 1500);
     let (second, other_queue) = MemoryNic::new(mac(0, 1), 1500);

@@ -32,7 +32,11 @@ fn rss_delivers_segments_to_the_owning_worker() {
     let nics = (0..workers).map(|_| MemoryNic::new(mac(0, 1), 1500));
     let (nics, wires): (Vec<_>, Vec<_>) = nics.unzip();
     let (link, _link_wire) = MemoryNic::new(mac(0, 2), 1500);
-    let share = |lan| Shares { lan, links: [link.without_queues()].into_iter().collect() };
+    let share = |lan| Shares {
+        lan,
+        further: Vec::new(),
+        links: [link.without_queues()].into_iter().collect(),
+    };
     let mut shares: Vec<_> = nics.into_iter().map(share).collect();
     shares[0].links = [link].into_iter().collect();
     let control = Manual::new(directive(OPEN)).plane();

@@ -209,10 +209,11 @@ pub fn build_from(config: WorkerConfig, index: usize, workers: u16, control: Any
         nics.map(|nic| MemoryNic::new(mac(index, *nic), 1500)).unzip();
     let without_queues = || Shares {
         lan: lan.without_queues(),
+        further: Vec::new(),
         links: links.iter().map(MemoryNic::without_queues).collect(),
     };
     let mut shares: Vec<_> = (1..workers).map(|_| without_queues()).collect();
-    shares.insert(0, Shares { lan, links: links.into_iter().collect() });
+    shares.insert(0, Shares { lan, further: Vec::new(), links: links.into_iter().collect() });
     (build(config, shares, control).unwrap(), lan_wire, link_wires)
 }
 

@@ -9,7 +9,7 @@ use crate::nic::{Frame, Nic, append_payload};
 
 impl<N: Nic> Port<N> {
     /// Transmits the queued frames, and then the segment that consists of `headers` and `payload`. The payload is copied
-    /// only if the segment has to wait or is being captured.
+    /// only if the segment has to wait, is being captured, or may belong to a further network.
     pub fn send_gathered(
         &mut self,
         now_us: u64,
@@ -23,7 +23,8 @@ impl<N: Nic> Port<N> {
             self.flush(rings);
         }
         let is_next = self.refused == 0 && self.queue.is_empty() && !self.burst.is_full();
-        let Some(mac) = mac.filter(|_| is_next && self.tap.is_none()) else {
+        let is_direct = self.tap.is_none() && self.multiplexer.is_none();
+        let Some(mac) = mac.filter(|_| is_next && is_direct) else {
             append_payload(&mut headers, payload);
             return self.send_ip(now_us, headers, destination, counters);
         };

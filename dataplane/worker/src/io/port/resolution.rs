@@ -9,6 +9,7 @@ use super::{MAX_PROBE_TARGETS, Port, sender, set_destination};
 use crate::capture::Direction;
 use crate::counters::{Counter, Counters};
 use crate::io::neighbors::{Lookup, Neighbors};
+use crate::networks::LAN;
 use crate::nic::{BURST, Frame, Nic};
 
 impl<N: Nic> Port<N> {
@@ -17,6 +18,10 @@ impl<N: Nic> Port<N> {
         if !self.is_neighbor(address) {
             return;
         }
+        if let Some(probes) = &mut self.network_probes {
+            probes.record(self.net.locate(address), address, false);
+        }
+
         self.neighbors.learn(now_us, address, mac, |frame| self.ready.push(frame));
         self.send_ready(address, mac, counters);
     }
@@ -50,7 +55,7 @@ impl<N: Nic> Port<N> {
         if self.net.router.is_some() || self.net.next_hop(address) != address {
             return false;
         }
-        if !self.net.is_peer(address) {
+        if !self.net.is_peer(address) && self.net.locate(address) == LAN {
             self.remember(address);
         }
         if self.last.is_some_and(|last| last.hop == address) {
@@ -154,6 +159,10 @@ impl<N: Nic> Port<N> {
     /// Resolves the next hop to `destination` ahead of time.
     pub fn warm_up(&mut self, now_us: u64, destination: Addr, counters: &mut Counters) {
         let hop = self.net.next_hop(destination);
+        if let Some(probes) = &mut self.network_probes {
+            probes.expect(self.net.locate(hop), hop);
+        }
+
         if self.net.router.is_none() && self.neighbors.prefetch(now_us, hop) {
             self.send_request(hop, None, counters);
         }
@@ -168,7 +177,9 @@ impl<N: Nic> Port<N> {
         let mac = self.local.layout.vmac(self.local.vmac, group);
         for index in 0..self.local.vips.len() {
             let vip = self.local.vips[index];
-            if vip.is_same_version(&hop) && self.local.group_of_address(vip) == Some(group) {
+            let is_adjacent =
+                vip.is_same_version(&hop) && self.net.locate(vip) == self.net.locate(hop);
+            if is_adjacent && self.local.group_of_address(vip) == Some(group) {
                 self.send_request_as((vip, mac), from, hop, Some(known), counters);
             }
         }

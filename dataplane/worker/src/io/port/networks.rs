@@ -1,0 +1,74 @@
+//! The parts of a port that differ if it has [further networks](crate::networks).
+
+use std::sync::Arc;
+
+use arrayvec::ArrayVec;
+
+use super::Port;
+use crate::counters::Counters;
+use crate::networks::{Multiplexer, NetworkProbes};
+use crate::nic::{BURST, Nic};
+
+impl<N: Nic> Port<N> {
+    /// Connects the further networks of the port's topology, if there are any.
+    pub fn attach_networks(&mut self, further: Vec<N>, runs_probes: bool) {
+        let Some(topology) = &self.net.topology else { return };
+        if topology.networks().len() == 1 {
+            return;
+        }
+
+        self.multiplexer = Some(Box::new(Multiplexer::new(Arc::clone(topology), further)));
+        self.network_probes = runs_probes.then(|| NetworkProbes::new(topology, &self.local.vips));
+    }
+
+    pub fn nics(&mut self) -> impl Iterator<Item = &mut N> {
+        let further = self.multiplexer.iter_mut().flat_map(|multiplexer| &mut multiplexer.further);
+        [&mut self.nic].into_iter().chain(further)
+    }
+
+    pub fn add_drops(&self, counters: &mut Counters) {
+        self.nic.add_drops(counters);
+        if let Some(multiplexer) = &self.multiplexer {
+            multiplexer.add_drops(counters);
+        }
+    }
+
+    /// Receives a burst. Returns whether that has drained the receive queues.
+    #[inline(always)]
+    pub fn receive(
+        &mut self,
+        now_us: u64,
+        into: &mut ArrayVec<N::Frame, BURST>,
+        counters: &mut Counters,
+    ) -> bool {
+        if let Some(multiplexer) = &mut self.multiplexer {
+            let tap = self.tap.as_deref_mut();
+            return multiplexer.receive(now_us, &mut self.nic, into, tap, counters);
+        }
+
+        self.nic.receive(into);
+        !into.is_full()
+    }
+
+    #[inline]
+    pub fn probe_networks(&mut self, now_us: u64, probes_lan: bool, counters: &mut Counters) {
+        let Some(probes) = &mut self.network_probes else { return };
+        let Some(round) = probes.next_round(now_us, probes_lan) else { return };
+
+        for target in round.targets {
+            self.solicit(target, round.is_unicast, counters);
+        }
+    }
+}
+
+#[inline(always)]
+pub(super) fn transmit<N: Nic>(
+    nic: &mut N,
+    multiplexer: Option<&mut Multiplexer<N>>,
+    frames: &mut ArrayVec<N::Frame, BURST>,
+) {
+    match multiplexer {
+        Some(multiplexer) => multiplexer.transmit(nic, frames),
+        None => nic.transmit(frames),
+    }
+}

@@ -1,0 +1,16 @@
+//! Further networks beside the service LAN, as VLANs or on further NICs.
+//!
+//! Every address belongs to exactly one network, which the [`Topology`] determines. A frame is sent
+//! and accepted only on the network to which both of its addresses belong.
+//! Frames therefore carry no network number, and the rest of the worker sees a single port. The node
+//! uses the same MAC addresses on all networks.
+
+mod multiplexer;
+mod probe;
+#[cfg(test)]
+mod tests;
+mod topology;
+
+pub(crate) use multiplexer::Multiplexer;
+pub(crate) use probe::NetworkProbes;
+pub use topology::{Attachment, LAN, MAX_NETWORKS, Network, StaticRoute, Topology};
