@@ -75,13 +75,6 @@ fn unworkable_networks_and_routes_are_rejected() {
 }
 
 #[test]
-fn subnet_of_a_vip_does_not_make_a_backend_reachable() {
-    let text = two_networks();
-    let config = read(text.split("[[node.network]]").next().unwrap()).unwrap();
-    assert!(config.nonfatal[0].message.starts_with("10.30.0.21 is in another network"));
-}
-
-#[test]
 fn name_must_resolve_within_the_network_of_its_pool() {
     let config = read(&two_networks().replace("10.40.0.21", "far.example")).unwrap();
     let validate = |ip: &str| config.validate_backend("far.example", ip.parse().unwrap());

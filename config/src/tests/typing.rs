@@ -453,11 +453,8 @@ fn unroutable_backend_is_rejected_only_by_check() {
         far.replace("device = \"lan0\"", "device = \"lan0\"\ngateway = \"10.77.0.254\"");
     assert_eq!(refused(&with_gateway), None);
     assert_eq!(refused(&base_with(BACKEND, "db.example.org:5432")), None);
-    assert_eq!(
-        refused(&far.replace("10.77.0.100/24", "10.79.0.100/24")),
-        None,
-        "the backend is in the VIP's network"
-    );
+    let in_subnet_of_vip = far.replace("10.77.0.100/24", "10.79.0.100/24");
+    assert!(refused(&in_subnet_of_vip).is_some(), "the node has no address to resolve it from");
     assert_eq!(refused(BASE), None);
 }
 

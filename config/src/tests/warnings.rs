@@ -14,7 +14,10 @@ fn ignored_setting_is_reported_with_its_table() {
         ("balance source", "write balance = \"source\" in [[cluster.pool]]"),
         ("backup yes", "write backup = true in [[cluster.pool.backend]]"),
         ("fence /sbin/off", "write fence = [\"/sbin/off\"] in [register]"),
-        ("device lan", "write device = \"lan\" in [node.lan] or in [node.link]"),
+        (
+            "device lan",
+            "write device = \"lan\" in [node.lan] or in [[node.network]] or in [node.link]",
+        ),
         ("secret hunter", "write secret = \"…\" in [cluster]"),
         ("frontend web", "use `[[cluster.service]]` instead"),
     ] {
