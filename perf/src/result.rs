@@ -5,7 +5,7 @@
 
 pub mod machine;
 
-use std::{fs, path::Path, str};
+use std::{collections::BTreeMap, fs, path::Path, str};
 
 use anyhow::{Context, bail};
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
@@ -61,6 +61,23 @@ pub struct RunResult {
     pub marks: Vec<Mark>,
     /// Failures, with one entry per kind. Empty if the run had no errors.
     pub failures: Vec<Failures>,
+    /// Only `sweep --node` measures this, in the runs before the failover.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub nodes: Vec<NodeResult>,
+}
+
+/// What a Holdfast node recorded during a run.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct NodeResult {
+    pub name: String,
+    /// The role at the end of the run.
+    pub role: String,
+    /// The driver of the LAN port, if the node reports it.
+    pub driver: Option<String>,
+    /// The histograms that have samples. Each name ends with the unit of its values.
+    pub histograms: BTreeMap<String, LatencySummary>,
+    /// The packets that the kernel forwarded, which no histogram includes.
+    pub untimed_packets: u64,
 }
 
 /// Connection outcomes of a run.

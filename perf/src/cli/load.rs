@@ -219,7 +219,7 @@ pub struct BackendArgs {
     /// Use Holdfast's TCP stack over DPDK on this device: an interface, a PCI address or a socket
     #[arg(long, value_name = "DEVICE", requires_all = ["profile", "address"])]
     pub device: Option<String>,
-    /// Hardware profile of the device: memif, af_packet, ring, tap, ...
+    /// Hardware profile of the device: net_af_packet, net_tap, memif, ixgbe, ...
     #[arg(long, value_name = "NAME", conflicts_with = "kernel")]
     pub profile: Option<String>,
     /// File that overrides individual keys of the profile

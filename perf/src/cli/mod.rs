@@ -74,6 +74,7 @@ pub enum Command {
     /// moderate rate while the kill command runs. The sweep stops at the first run that fails. It exits with code 1 if
     /// a connection was lost, data was corrupted or the kill command failed, and still writes the partial results.
     #[command(after_help = "Example: holdfast-perf sweep --kernel --target 10.77.0.100:7 \
+        --node 'ssh left holdfast' --node 'ssh right holdfast' \
         --kill 'ssh left systemctl kill -s KILL holdfast' --html report.html")]
     Sweep(SweepArgs),
     Probe(Probe),

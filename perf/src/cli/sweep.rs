@@ -18,6 +18,11 @@ pub struct SweepArgs {
     /// Shell command that kills the primary; without it, the failover run is skipped
     #[arg(long, value_name = "COMMAND")]
     pub kill: Option<String>,
+    /// Shell command that runs `holdfast` on a node, such as 'ssh left holdfast'; repeat it for each node
+    ///
+    /// The sweep appends `status` and its options, and adds the node's own histograms to the report.
+    #[arg(long, value_name = "COMMAND")]
+    pub node: Vec<String>,
     /// File for the self-contained HTML report
     #[arg(long, value_name = "FILE")]
     pub html: PathBuf,

@@ -212,6 +212,7 @@ fn result(
             .map(|(at_ns, label)| Mark { at_us: at_ns / 1000, label: label.clone() })
             .collect(),
         failures: outcome.tally.failures(),
+        nodes: Vec::new(),
     })
 }
 

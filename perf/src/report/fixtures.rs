@@ -33,6 +33,7 @@ pub fn run(label: &str, p50_us: u64) -> RunResult {
         stalls: StallSummary::of(&stalls()),
         marks: vec![Mark { at_us: 4 * STEP_US + 50_000, label: "takeover".into() }],
         failures: Vec::new(),
+        nodes: Vec::new(),
     }
 }
 

@@ -173,6 +173,8 @@ fn invalid_arguments_are_refused_without_side_effects() {
         "--html r.html --rates 100,nan",
         "--html r.html --duration 0",
         "--html r.html --kill=",
+        "--html r.html --node false",
+        "--html r.html --node echo",
         "--html r.html -n 16000000 --pipeline 65536",
     ] {
         let options = format!("--timeout 0.1 {invalid}");
@@ -182,4 +184,45 @@ fn invalid_arguments_are_refused_without_side_effects() {
     }
     assert_eq!(fs::read_dir(&dir).unwrap().count(), 1);
     assert_eq!(fs::read_to_string(dir.path().join("old.html")).unwrap(), "old");
+}
+
+/// A node whose gate held 1,000 packets for 1 s before the sweep, and holds 10 for 3 µs between two readings.
+const NODE: &str = r#"
+    [ ! -e killed ] || exit 3
+    [ "$2" = --latency ] || exec echo '{"node": "<i>", "role": "primary", "details": {}}'
+    echo >>readings
+    n=$(wc -l <readings)
+    [ "$n" != "$FAIL_AT" ] || exit 3
+    printf '{"now_us": 9, "since_us": 0, "untimed_packets": %s, "all": {"gate_ns": {"buckets":
+        [{"from": 3000, "count": %s0}, {"from": 1000000000, "count": 1000}]}}}' "$n" "$n"
+"#;
+
+fn sweep_with_node(dir: &Path, failing_reading: &str) -> Outputs {
+    fs::write(dir.join("node"), NODE).unwrap();
+    let options = format!("{SHORT} --failover-duration 1");
+    let mut command = sweep(dir, servers::serve(servers::echo), &options);
+    command.args(["--node", "sh node", "--kill", ": > killed"]).env("FAIL_AT", failing_reading);
+    outputs(dir, &mut command)
+}
+
+#[test]
+fn node_histograms_cover_only_the_runs_before_the_kill() {
+    let dir = tempdir().unwrap();
+    let out = sweep_with_node(dir.path(), "none");
+    assert_eq!(out.code, Some(0), "{}", out.text);
+    assert_eq!(out.runs[1]["nodes"][0]["histograms"]["gate_ns"]["count"], 10);
+    for part in [": 20 packets", "max 3.00 µs", "100.000 %", "2 packets that the kernel"] {
+        assert!(out.text.contains(part) && out.html.contains(part), "{part}: {}", out.text);
+    }
+    assert!(out.html.contains("Node &lt;i&gt; (primary)"));
+    assert!(perf("report r.json").current_dir(&dir).output().unwrap().status.success());
+}
+
+#[test]
+fn unreadable_node_ends_the_sweep_before_the_kill() {
+    let dir = tempdir().unwrap();
+    let out = sweep_with_node(dir.path(), "3");
+    assert_eq!((out.code, out.runs.len()), (Some(1), 2), "{}", out.text);
+    assert!(out.html.contains("exit status: 3") && out.html.contains(": 10 packets"));
+    assert!(!dir.path().join("killed").exists());
 }

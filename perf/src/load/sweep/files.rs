@@ -37,13 +37,20 @@ fn identify(path: &Path) -> anyhow::Result<(u64, u64)> {
 
 /// Prints the summary and writes the files. Every output is attempted even if another one fails.
 pub fn write(args: &SweepArgs, sweep: &Sweep) -> anyhow::Result<()> {
-    let printed = if args.json.as_deref().is_some_and(is_standard_output) {
-        eprint!("{}", sweep.text());
-        Ok(())
-    } else {
-        system::print(sweep.text().as_bytes())
-    };
+    let printed = sweep.nodes_text().and_then(|nodes| {
+        let text = nodes + &sweep.text();
+        if args.json.as_deref().is_some_and(is_standard_output) {
+            eprint!("{text}");
+            return Ok(());
+        }
+        system::print(text.as_bytes())
+    });
+
     let html = sweep.html().and_then(|page| save(&args.html, page.as_bytes()));
+    if html.is_ok() {
+        eprintln!("holdfast-perf: wrote {}", args.html.display());
+    }
+
     if let Some(path) = &args.json {
         let json = serde_json::to_string_pretty(&sweep.results())? + "\n";
         match is_standard_output(path) {

@@ -1,12 +1,14 @@
 //! `holdfast-perf sweep`: a closed-loop run, open-loop steps at increasing rates, and a failover run.
 
 mod files;
+mod nodes;
 
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{anyhow, ensure};
 
+use self::nodes::Nodes;
 use super::driver::{Control, StopReason};
 use super::failover::{FaultCommand, NoFault};
 use super::job::rpc_job;
@@ -30,10 +32,12 @@ pub fn run(args: &SweepArgs) -> anyhow::Result<ExitCode> {
     let is_blank = args.kill.as_ref().is_some_and(|command| command.trim().is_empty());
     ensure!(!is_blank, "invalid --kill: expected a shell command");
     files::check(args)?;
+    let nodes = Nodes::new(&args.node, args.timeout)?;
+
     let interrupted = interrupt_flag()?;
     let sweep =
         Sweep { label: args.label.clone(), has_kill: args.kill.is_some(), ..Sweep::default() };
-    let mut runner = Runner { args, interrupted: &interrupted, sweep };
+    let mut runner = Runner { args, interrupted: &interrupted, nodes, sweep };
     let maximum = runner.measure(Stage::Maximum, "closed loop", &mut NoFault)?;
     // From here on, an error must not discard the completed runs.
     if let Err(error) = runner.after_maximum(maximum) {
@@ -47,6 +51,7 @@ pub fn run(args: &SweepArgs) -> anyhow::Result<ExitCode> {
 struct Runner<'a> {
     args: &'a SweepArgs,
     interrupted: &'a AtomicBool,
+    nodes: Nodes<'a>,
     sweep: Sweep,
 }
 
@@ -118,6 +123,18 @@ impl Runner<'_> {
             }
             _ => {}
         }
+        if !stage.is_failover() {
+            match self.nodes.read() {
+                Ok(nodes) => result.nodes = nodes,
+                // An interrupt from a terminal also ends the command.
+                Err(_) if self.interrupted.load(Ordering::Relaxed) => {}
+                Err(error) => {
+                    let text = format!("cannot read a node's histograms: {error:#}");
+                    self.sweep.error.get_or_insert(text);
+                }
+            }
+        }
+
         let achieved = result.requests_per_second;
         self.sweep.runs.push(Run { stage, name: name.to_owned(), result, warnings });
         Ok(achieved)

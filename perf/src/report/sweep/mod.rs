@@ -1,7 +1,9 @@
 //! The runs of a load sweep. `summary` evaluates them, `curves` plots them against the offered load, and `page`
-//! assembles the HTML report.
+//! assembles the HTML report. `nodes` presents the nodes' own histograms as `bars`.
 
+mod bars;
 mod curves;
+mod nodes;
 mod page;
 mod summary;
 

@@ -25,6 +25,7 @@ impl Sweep {
         page += &elements(&format!("p class=\"{class}\""), "p", &self.verdict());
         page += &format!("<ul>\n{}</ul>\n", elements("li", "li", &self.findings()));
         page += &self.table().to_html();
+        page += &self.nodes_html()?;
         if self.steps().next().is_some() {
             page += "<h2>Throughput and latency</h2>\n<p>At a fixed rate, latency is measured from the time a request \
                 was due, so it includes the time spent waiting behind earlier requests.</p>\n";
