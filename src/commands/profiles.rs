@@ -61,16 +61,18 @@ fn list_json(profiles: &[Profile], nics: &[Nic]) -> serde_json::Result<String> {
 }
 
 fn list(profiles: &[Profile], nics: &[Nic]) -> String {
-    let mut table = Table::with_headings(&["NAME", "DETECTION", "MEMORY", "DESCRIPTION"]);
+    let mut table = Table::with_headings(&["NAME", "DRIVER", "DETECTION", "MEMORY", "DESCRIPTION"]);
     for profile in profiles {
         table.row([
             profile.name.clone(),
+            profile.device.driver.clone(),
             format!("{} ms", profile.timers.detection_timeout_ms),
             if profile.eal.hugepages { "hugepages" } else { "regular" }.into(),
             profile.description.clone(),
         ]);
     }
     let mut text = table.render(0);
+    text += "\nA driver's name also selects its profile, as in: profile = \"net_tap\"\n";
     if !nics.is_empty() {
         text += "\nNICs in this machine (af_packet works with any interface):\n\n";
         let mut table = Table::with_headings(&["INTERFACE", "ADDRESS", "KERNEL DRIVER", "PROFILE"]);

@@ -1,6 +1,7 @@
 //! Prepares the machine for a node: interfaces, NIC drivers, hugepages and the priority of soft interrupts. None of
 //! these settings survives a reboot, so the node applies them at each start.
 
+pub mod cores;
 pub mod interface;
 pub mod netdev;
 pub mod nic;
@@ -12,6 +13,7 @@ pub mod tap;
 #[cfg(test)]
 pub mod testing;
 pub mod usage;
+pub mod veth;
 
 use std::path::Path;
 
@@ -75,6 +77,7 @@ pub fn prepare(config: &NodeConfig, file: &Path) -> anyhow::Result<Vec<Blackhole
     let mut outcome = Outcome::default();
     pages::reserve(config, &system, &mut outcome);
     prepare_ports(config, &system, &mut outcome);
+    check_veth_peers(config, &system, &mut outcome);
     softirq::match_priority(&config.node.cores, &system, &mut outcome);
     let rules = block_forwarding(config, &mut outcome);
     outcome.done.iter().for_each(|done| info!("{done}"));
@@ -86,6 +89,15 @@ pub fn prepare(config: &NodeConfig, file: &Path) -> anyhow::Result<Vec<Blackhole
         );
     }
     Ok(rules)
+}
+
+/// Links are exempt, because their frames come from a node and not from a kernel.
+fn check_veth_peers(config: &NodeConfig, system: &System, outcome: &mut Outcome) {
+    for port in ports(config).filter(|port| !port.is_link) {
+        if port.profile.device.is_interface() && !port.profile.takes_kernel_offloads() {
+            outcome.warnings.extend(veth::offload_warning(port.device, system));
+        }
+    }
 }
 
 /// Stops the kernel, which also receives the frames of a shared interface, from routing them. Forwarding may be enabled

@@ -5,6 +5,8 @@ use config::MacAddress;
 use super::netdev;
 use super::system::System;
 
+pub const DRIVER: &str = "net_tap";
+
 /// Fails unless `bridge` is an existing Linux bridge.
 pub fn check_bridge(bridge: &str, system: &System) -> Result<(), String> {
     let link = netdev::link(system, None, bridge)

@@ -3,10 +3,8 @@
 
 use serde::Deserialize;
 
-use super::{
-    finding::Report,
-    offloads::{VethPeer, veth_peer},
-};
+use super::finding::Report;
+use crate::machine::veth::{VethPeer, veth_peer};
 use crate::machine::{netdev, system::System};
 use config::{IngressSettings, MacAddress, NodeConfig};
 

@@ -4,22 +4,14 @@
 //! frame that is too large for the ring. Our packet socket accepts both. DPDK's driver needs these offloads disabled on
 //! the *sending* side. On a physical interface, it is the local receive offload that coalesces frames.
 
-use serde::Deserialize;
-
 use super::{finding::Report, process::report_fixed_at_startup};
 use crate::machine::system::System;
-use crate::machine::{self, Port, interface, netdev};
+use crate::machine::veth::{VethPeer, veth_peer};
+use crate::machine::{self, Port, Refusal, interface, netdev};
 use config::NodeConfig;
 
 const AREA: &str = "offloads";
 
-/// Offloads that must be disabled on the sending side.
-const SENDER_OFFLOADS: [(&str, &str); 4] = [
-    ("tx", "tx-checksumming"),
-    ("tso", "tcp-segmentation-offload"),
-    ("gso", "generic-segmentation-offload"),
-    ("gro", "generic-receive-offload"),
-];
 /// Checks the ports for clients and backends that are kernel interfaces.
 pub fn lan(config: &NodeConfig, system: &System, report: &mut Report) {
     for port in machine::ports(config).filter(|port| !port.is_link) {
@@ -76,62 +68,17 @@ fn check_local(port: &Port<'_>, config: &NodeConfig, system: &System, report: &m
 }
 
 fn check_peer(peer: &VethPeer, system: &System, report: &mut Report) {
-    let (interface, namespace) = (&peer.name, peer.namespace.as_deref());
-    let features = match netdev::features(system, namespace, interface) {
-        Ok(features) => features,
-        Err(error) => return report.note(AREA, format!("cannot check offloads: {error}")),
-    };
-    let is_on = |name: &str| features.get(name).is_some_and(|feature| feature.active);
-    let on: Vec<&str> =
-        SENDER_OFFLOADS.iter().filter(|(_, name)| is_on(name)).map(|(switch, _)| *switch).collect();
-    let prefix = namespace.map_or(String::new(), |name| format!("ip netns exec {name} "));
-    let location = if prefix.is_empty() { "" } else { " (in its namespace)" };
-    if on.is_empty() {
-        report.ok(AREA, format!("{interface}{location} has offloads disabled"));
-        return;
-    }
-    let message = format!(
-        "{interface}{location} has {} enabled: frames that are oversized or lack checksums will be dropped",
-        on.join(", ")
-    );
-    let switches: Vec<String> = on.iter().map(|name| format!("{name} off")).collect();
-    let command = format!("{prefix}ethtool -K {interface} {}", switches.join(" "));
-    report.error(AREA, message, format!("{command}    # repeat whenever the veth is recreated"));
-}
-
-pub(super) struct VethPeer {
-    pub name: String,
-    /// The peer's network namespace, or `None` if it is the current one.
-    pub namespace: Option<String>,
-}
-
-/// Finds the peer of a veth interface in the current namespace or in a named one.
-pub(super) fn veth_peer(device: &str, system: &System) -> Option<VethPeer> {
-    let own = system.number(&format!("/sys/class/net/{device}/ifindex"))?;
-    let other = system.number(&format!("/sys/class/net/{device}/iflink"))?;
-    for name in system.names("/sys/class/net") {
-        let index = system.number(&format!("/sys/class/net/{name}/ifindex"));
-        let link = system.number(&format!("/sys/class/net/{name}/iflink"));
-        if index == Some(other) && link == Some(own) && other != own {
-            return Some(VethPeer { name, namespace: None });
+    match peer.offload_problem(system) {
+        Ok(None) => report.ok(AREA, format!("{} has offloads disabled", peer.description())),
+        Ok(Some(Refusal { message, fix })) => {
+            report.error(
+                AREA,
+                message,
+                format!("{fix}    # repeat whenever the veth is recreated"),
+            );
         }
+        Err(error) => report.note(AREA, format!("cannot check offloads: {error}")),
     }
-    system.names("/run/netns").into_iter().find_map(|namespace| {
-        let links: Vec<LinkIndices> =
-            netdev::query(system, Some(&namespace), &["ip", "-j", "link", "show"]).ok()?;
-        let peer =
-            links.into_iter().find(|link| link.ifindex == other && link.link_index == Some(own))?;
-        Some(VethPeer { name: peer.ifname, namespace: Some(namespace) })
-    })
-}
-
-/// An entry in the output of `ip -j link show`.
-#[derive(Deserialize)]
-struct LinkIndices {
-    ifname: String,
-    ifindex: u64,
-    /// The index of the peer, if it is in another namespace.
-    link_index: Option<u64>,
 }
 
 #[cfg(test)]

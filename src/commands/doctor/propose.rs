@@ -4,10 +4,11 @@ use dpdk::KERNEL_DRIVERS;
 use hw_profiles::{Attach, Profile};
 
 use super::finding::Report;
-use crate::machine::system::{System, number_list};
+use crate::machine::system::System;
 use crate::{
     commands::profiles::{self, WITHOUT_DPDK},
     machine::{
+        cores,
         nic::{Nic, is_cloud_nic},
         usage,
     },
@@ -164,7 +165,8 @@ impl Port {
 
 /// Renders the node-specific tables, using the addresses from the packaged example.
 fn toml(lan: &Port, link: &Port, system: &System) -> String {
-    let online = number_list(&system.read("/sys/devices/system/cpu/online").unwrap_or_default());
+    let online = cores::online(system);
+    let core = cores::for_worker(lan.nic.as_ref().map(|(address, _)| address.as_str()), system);
     // DPDK drivers busy-poll on one core, so another must remain available.
     let use_dpdk =
         online.len() > 1 && lan.supports_dpdk(link, system) && link.supports_dpdk(lan, system);
@@ -189,7 +191,7 @@ fn toml(lan: &Port, link: &Port, system: &System) -> String {
         ("[node]", String::new(), ""),
         ("name", quoted("left"), "\"right\" on the other machine"),
         ("profile", quoted(profile), profile_comment),
-        ("cores", format!("[{}]", core(lan, &online, system)), ""),
+        ("cores", format!("[{core}]"), ""),
         (
             "claim",
             claim.to_owned(),
@@ -223,22 +225,6 @@ fn render_rows(rows: &[(&str, String, &str)]) -> String {
         text.push('\n');
     }
     text
-}
-
-/// Picks an isolated core, or otherwise the last one, preferring the NIC's NUMA node.
-fn core(port: &Port, online: &[u16], system: &System) -> u16 {
-    let node = port.nic.as_ref().and_then(|(address, _)| {
-        system.number(&format!("/sys/bus/pci/devices/{address}/numa_node"))
-    });
-    let near =
-        node.and_then(|node| system.read(&format!("/sys/devices/system/node/node{node}/cpulist")));
-    let near = near.map(|list| number_list(&list)).unwrap_or_default();
-    let near: Vec<u16> = online.iter().copied().filter(|core| near.contains(core)).collect();
-    let cores = if near.is_empty() { online } else { &near };
-    let isolated =
-        number_list(&system.read("/sys/devices/system/cpu/isolated").unwrap_or_default());
-    let isolated_core = cores.iter().find(|core| isolated.contains(core));
-    isolated_core.or(cores.last()).copied().unwrap_or(0)
 }
 
 #[cfg(test)]
