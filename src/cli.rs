@@ -16,6 +16,7 @@ Exit codes:
 
 const MAIN_HELP: &str = "\
 To see a demo on a single machine, run as root: holdfast try
+To measure its latency and write a report:      holdfast lab report
 
 Getting started, as root on two machines in one subnet:
   holdfast init --vip 192.0.2.100 --peer 192.0.2.12 --port 5432 --backend 192.0.2.21 --start
@@ -24,7 +25,7 @@ Getting started, as root on two machines in one subnet:
   holdfast doctor -c /etc/holdfast/node.toml   check this machine if the pair does not form
 
 Add --witness to the first command to prevent split brain; see holdfast init --help.
-For a DPDK appliance, see appliance.md in /usr/share/doc/holdfast.";
+For a DPDK appliance, add --lan, --link and --address; see appliance.md in /usr/share/doc/holdfast.";
 
 /// A TCP proxy and load balancer whose connections survive the failure of a node.
 #[derive(Debug, Parser)]
@@ -66,6 +67,9 @@ pub enum Command {
         /// Terminate TLS with a temporary certificate, and kill the primary during an HTTPS download
         #[arg(long, conflicts_with = "replay")]
         tls: bool,
+        /// Driver of the LAN and the link: DPDK's net_af_packet or net_tap, or packet_socket
+        #[arg(long, value_name = "DRIVER", default_value = "net_af_packet")]
+        vdev: String,
     },
     Lab(LabArgs),
     Completions(CompletionsArgs),
@@ -78,24 +82,30 @@ pub enum Command {
     },
 }
 
-/// Write the configuration of a new pair in host mode
+/// Write the configuration of a new pair
 ///
 /// Detects this machine's address and network, generates a secret, and prints what to run on the other machines.
-/// Only --add changes an existing file.
+/// The pair runs in host mode, or with --lan and --link as a DPDK appliance. Only --add changes an existing file.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   holdfast init --vip 192.0.2.100 --peer 192.0.2.12 --port 5432 --backend 192.0.2.21 --start
   holdfast init --join node.toml --start     on the peer or the witness, with the first node's file
-  holdfast init --add 192.0.2.13             on each node, before a further one joins")]
+  holdfast init --add 192.0.2.13             on each node, before a further one joins
+
+An appliance, whose nodes have their own ports and addresses:
+  holdfast init --lan eth1 --link eth2 --vip 192.0.2.100/24 --address 192.0.2.11 --peer 192.0.2.12 \\
+      --gateway 192.0.2.1 --port 5432 --backend 192.0.2.21 --start
+  holdfast init --join node.toml --start     add --lan, --link or --cores if they differ there")]
 pub struct InitArgs {
     /// Unused address to which clients connect; repeat it for IPv4 and IPv6
     #[arg(long, value_name = "ADDRESS", required_unless_present_any = ["join", "add"])]
     pub vip: Vec<String>,
-    /// Address of this machine; the default is a stable one that reaches the peer
+    /// Address of this machine; the default is a stable one that reaches the peer. An appliance needs an unused one for
+    /// each IP version and, with --join, for each further network
     #[arg(long, value_name = "ADDRESS")]
-    pub address: Option<IpAddr>,
-    /// Address of the second machine
+    pub address: Vec<IpAddr>,
+    /// Address of the second machine; for an appliance, an unused one on the LAN
     #[arg(long, value_name = "ADDRESS", required_unless_present_any = ["join", "add"])]
     pub peer: Option<IpAddr>,
     /// TCP port of the service
@@ -114,7 +124,7 @@ pub struct InitArgs {
     #[arg(long, value_name = "ADDRESS")]
     pub witness: Option<IpAddr>,
     /// A node's file, or - for standard input, from which the file of a peer or the witness is derived
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["vip", "address", "peer", "port", "backend", "relay", "routed", "witness"])]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["vip", "peer", "port", "backend", "relay", "routed", "witness"])]
     pub join: Option<PathBuf>,
     /// Address of a third or fourth node, which is added to this node's file
     #[arg(long, value_name = "ADDRESS", conflicts_with_all = ["vip", "address", "peer", "port", "backend", "relay", "routed", "witness", "join", "start"])]
@@ -125,6 +135,24 @@ pub struct InitArgs {
     /// Also enable and start the systemd service
     #[arg(long)]
     pub start: bool,
+    /// Port on the service LAN: an interface, a PCI address or, for net_tap, a bridge
+    #[arg(long, value_name = "DEVICE", conflicts_with_all = ["add", "routed"], help_heading = "Appliance")]
+    pub lan: Option<String>,
+    /// Port of the replication link, in the same form
+    #[arg(long, value_name = "DEVICE", conflicts_with_all = ["add", "routed"], help_heading = "Appliance")]
+    pub link: Option<String>,
+    /// Profile or driver, such as net_af_packet [default: that of free NICs, net_tap for a bridge, or af_packet]
+    #[arg(long, value_name = "NAME", requires = "lan", conflicts_with_all = ["join", "add", "routed"], help_heading = "Appliance")]
+    pub profile: Option<String>,
+    /// Router on the service LAN; repeat it for IPv4 and IPv6
+    #[arg(long, value_name = "ADDRESS", requires = "lan", conflicts_with_all = ["join", "add", "routed"], help_heading = "Appliance")]
+    pub gateway: Vec<IpAddr>,
+    /// Comma-separated cores of the workers [default: an isolated core, or the last one]
+    #[arg(long, value_delimiter = ',', conflicts_with_all = ["add", "routed"], help_heading = "Appliance")]
+    pub cores: Vec<u16>,
+    /// Address of the second machine on the management network; required with --witness
+    #[arg(long, value_name = "ADDRESS", requires = "lan", conflicts_with_all = ["join", "add", "routed"], help_heading = "Appliance")]
+    pub peer_management: Option<IpAddr>,
 }
 
 /// Run a test cluster on this machine
@@ -138,10 +166,11 @@ Examples:
   holdfast lab up && holdfast lab start     start two nodes
   holdfast lab exec client curl http://10.77.0.100/
   holdfast lab kill a                       kill node a; the other node takes over
-  holdfast lab down                         remove the lab"
+  holdfast lab down                         remove the lab
+  holdfast lab report --vdev net_tap        measure a new pair, and write report.html"
 )]
 pub struct LabArgs {
-    /// Lab command, such as up, start, status, kill, exec or down
+    /// Lab command, such as up, start, status, kill, exec, down or report
     #[arg(value_name = "COMMAND", trailing_var_arg = true, allow_hyphen_values = true)]
     pub arguments: Vec<String>,
 }
@@ -685,9 +714,10 @@ pub enum KeysAction {
 Examples:
   holdfast profiles
   holdfast profiles af_packet
+  holdfast profiles net_tap
   holdfast profiles --json | jq '.[] | {name, timers}'")]
 pub struct ProfilesArgs {
-    /// Show this profile as TOML
+    /// Profile to show as TOML, by its name or its driver's
     pub name: Option<String>,
     /// Print JSON
     #[arg(long)]

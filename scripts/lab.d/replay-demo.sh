@@ -9,7 +9,7 @@ was_replayed() { [ "$(ask "$1" backends --json | jq '.[0].counters.replayed')" -
 
 title "Setting up the lab: machines a and b each run a node and a Python web server as a backend"
 "$LAB" down
-"$LAB" up
+"$LAB" up --vdev "$VDEV"
 eval "$("$LAB" env)"
 head -c 256M /dev/urandom >"$WORK/demo.bin"
 declare -A server_pid
@@ -21,6 +21,7 @@ for node in a b; do
     until_true 30 "the backend on machine $node to listen" has_server "$node"
 done
 LAB_EXTRA=$(replay_pool files 8080 true "$CHECKS") "$LAB" start
+print_drivers
 
 title "Downloading 256 MiB with curl"
 HTTP_PORT=8080 http_download curl demo.bin --max-time "$DEADLINE_S" --limit-rate 30M

@@ -7,10 +7,11 @@ has_echoed() { (until_true 30 "the echo of '$1'" grep -qx "$1" "$WORK/session");
 
 title "Setting up the lab: nodes a and b, a witness, and a certificate from a temporary CA"
 "$LAB" down
-"$LAB" up --tls
+"$LAB" up --tls --vdev "$VDEV"
 eval "$("$LAB" env)"
 head -c 256M /dev/urandom >"$WWW/demo.bin"
 "$LAB" start
+print_drivers
 await_roles
 
 title "Opening a TLS session with openssl, and downloading 256 MiB over HTTPS with curl"

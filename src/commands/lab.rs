@@ -21,9 +21,10 @@ use tempfile::TempDir;
 use crate::cli::LabArgs;
 
 /// The embedded scripts and the files that they source.
-const SCRIPTS: [(&str, &str); 14] = [
+const SCRIPTS: [(&str, &str); 16] = [
     ("lab", include_str!("../../scripts/lab")),
     ("demo", include_str!("../../scripts/demo")),
+    ("report", include_str!("../../scripts/report")),
     ("lib.sh", include_str!("../../scripts/lib.sh")),
     ("clients.sh", include_str!("../../scripts/clients.sh")),
     ("servers.sh", include_str!("../../scripts/servers.sh")),
@@ -33,6 +34,7 @@ const SCRIPTS: [(&str, &str); 14] = [
     ("lab.d/tls.sh", include_str!("../../scripts/lab.d/tls.sh")),
     ("lab.d/trouble.sh", include_str!("../../scripts/lab.d/trouble.sh")),
     ("lab.d/trunk.sh", include_str!("../../scripts/lab.d/trunk.sh")),
+    ("lab.d/vdev.sh", include_str!("../../scripts/lab.d/vdev.sh")),
     ("lab.d/replay-demo.sh", include_str!("../../scripts/lab.d/replay-demo.sh")),
     ("lab.d/machines.sh", include_str!("../../scripts/lab.d/machines.sh")),
     ("lab.d/tls-demo.sh", include_str!("../../scripts/lab.d/tls-demo.sh")),
@@ -44,9 +46,9 @@ pub fn lab(args: &LabArgs) -> anyhow::Result<ExitCode> {
 }
 
 /// Runs `holdfast try`.
-pub fn demo(replay: bool, tls: bool) -> anyhow::Result<ExitCode> {
+pub fn demo(replay: bool, tls: bool, vdev: &str) -> anyhow::Result<ExitCode> {
     let option = replay.then_some("--replay").or(tls.then_some("--tls"));
-    run("demo", option.map(str::to_owned).as_slice())
+    run("demo", &Vec::from_iter(option.into_iter().chain(["--vdev", vdev]).map(str::to_owned)))
 }
 
 /// Runs a script, pointing it at the binaries in the same directory as this executable.

@@ -9,11 +9,11 @@ use std::{
 };
 
 use anyhow::{Context, bail, ensure};
-use config::Register;
+use config::{NodeConfig, Register};
 use host::Topology;
 
-use super::{Draft, write_new};
-use crate::output::text::shell_word;
+use super::{Draft, appliance_peer, has_hardware_options, write_new};
+use crate::{cli::InitArgs, exit::Failure, machine::system::System, output::text::shell_word};
 
 const MAX_INPUT_BYTES: u64 = 1 << 20;
 
@@ -69,7 +69,12 @@ fn replace(path: &Path, text: &str) -> io::Result<()> {
 }
 
 /// Derives this machine's file from another node's. Its addresses determine whether it is a peer or the witness.
-pub(super) fn derive(file: &Path, topology: &Topology) -> anyhow::Result<Draft> {
+pub(super) fn derive(
+    file: &Path,
+    args: &InitArgs,
+    topology: &Topology,
+    system: &System,
+) -> anyhow::Result<Draft> {
     let text = match file == "-" {
         true => io::read_to_string(io::Read::take(io::stdin(), MAX_INPUT_BYTES)),
         false => strict_toml::read_text(file),
@@ -80,13 +85,32 @@ pub(super) fn derive(file: &Path, topology: &Topology) -> anyhow::Result<Draft> 
         "the input is too long; pass it as a file"
     );
     let first = config::parse(&text, file, &mut Vec::new()).context("invalid configuration")?;
-    let Some(host) = &first.node.host else {
-        bail!(
-            "{} does not describe a node in host mode; write this machine's file by hand",
-            file.display()
-        );
-    };
-    if let Some(peer) = host.peers.iter().position(|peer| topology.owner_of(*peer).is_some()) {
+
+    let addresses = peer_addresses(&first);
+    let is_own = |address: IpAddr| topology.owner_of(address).is_some();
+    let mut peer = addresses.iter().position(|address| address.is_some_and(is_own));
+    if first.node.host.is_none() {
+        peer =
+            peer.or_else(|| first.peers.iter().position(|peer| args.address.contains(&peer.lan)));
+        // A pair without voters has only one machine that can join.
+        if let Some(peer) = peer.or((addresses == [None]).then_some(0)) {
+            let all: toml::Table = text.parse()?;
+            ensure!(
+                all.get("register").is_none_or(|register| register.get("fence").is_none()),
+                "cannot copy register.fence, because this machine would fence itself; remove it \
+                 from the input, and add this node's command afterward"
+            );
+            return appliance_peer::derive(&text, &first, peer, args, system).map(Draft::Node);
+        }
+    }
+    if has_hardware_options(args) || !args.address.is_empty() {
+        bail!(Failure::usage(
+            "this machine is not an appliance node in that file; omit --lan, --link, --cores and \
+             --address"
+        ));
+    }
+
+    if let Some(peer) = peer {
         return Ok(Draft::Node(swap_identities(&text, peer).context(
             "cannot find the keys of [node] and [peer]; write this machine's file by hand",
         )?));
@@ -103,11 +127,30 @@ pub(super) fn derive(file: &Path, topology: &Topology) -> anyhow::Result<Draft> 
             cluster["name"], cluster["secret"]
         )));
     }
-    let peers = Vec::from_iter(host.peers.iter().map(IpAddr::to_string)).join(", ");
+
+    ensure!(
+        first.node.host.is_some(),
+        "cannot determine which node this machine is; run this command on a machine in \
+         register.voters, or pass a peer's LAN address with --address"
+    );
+    let peers = Vec::from_iter(addresses.iter().flatten().map(IpAddr::to_string)).join(", ");
     bail!(
         "this machine has neither a peer's address ({peers}) nor a witness's; run this command on one of those \
          machines, or first change an address in the file, or add this one with `holdfast init --add`"
     )
+}
+
+/// Returns an address of each peer's kernel. For an appliance, the file has one only if the peer is a voter.
+fn peer_addresses(config: &NodeConfig) -> Vec<Option<IpAddr>> {
+    if let Some(host) = &config.node.host {
+        return host.peers.iter().copied().map(Some).collect();
+    }
+
+    let voter = |peer: &config::Peer| {
+        let mut voters = config.register.raft()?.others.iter();
+        voters.find(|(name, _)| *name == peer.name).map(|(_, address)| address.ip())
+    };
+    config.peers.iter().map(voter).collect()
 }
 
 /// Swaps the names and addresses of `[node]` and the peer with this index, and keeps all other text.

@@ -1,5 +1,8 @@
-//! `holdfast init`: writes the files of a new pair in host mode, and of its optional witness.
+//! `holdfast init`: writes the files of a new pair, and of its optional witness.
 
+mod appliance;
+mod appliance_peer;
+mod devices;
 mod further;
 
 use std::{
@@ -12,12 +15,13 @@ use std::{
 };
 
 use anyhow::{Context, ensure};
-use config::{Cidr, Host, Raft};
+use config::{Cidr, Host, NodeConfig, Raft};
 use host::Topology;
 use serde_json::Value;
 
 use crate::{
     cli::InitArgs,
+    exit::Failure,
     machine::{netdev, system::System},
     output::text::shell_word,
     run::random_bytes,
@@ -69,22 +73,34 @@ pub fn init(args: &InitArgs) -> anyhow::Result<ExitCode> {
         return further::add(&directory.join("node.toml"), address).map(|()| ExitCode::SUCCESS);
     }
 
+    check_usage(args)?;
+    let system = System::default();
     let topology = Topology::read().context("cannot list this machine's addresses")?;
     let draft = match &args.join {
-        Some(file) => further::derive(file, &topology)?,
+        Some(file) => further::derive(file, args, &topology, &system)?,
+        None if args.lan.is_some() => Draft::Node(appliance::first_node(args, &topology, &system)?),
         None => Draft::Node(first_node(args, &topology)?),
     };
 
     let path = directory.join(draft.file_name());
-    install(&draft, &path)?;
+    let Validated { voter, appliance } = validate(&draft, &path)
+        .context("the configuration would be invalid, so nothing was written")?;
+    if let Some(config) = &appliance {
+        appliance::check_machine(config, &topology, &system)?;
+    }
+    install(&draft, voter, &path)?;
+
     let file = shell_word(&path.display().to_string());
     let mut out = io::stdout();
+    if let Some(config) = &appliance {
+        write!(out, "{}", appliance::describe(config))?;
+    }
     writeln!(out, "Wrote {file}.")?;
 
     let unit = draft.systemd_unit();
     if args.start {
         // The node becomes ready only once the other machines have started.
-        System::default()
+        system
             .run("systemctl", &["enable", "--now", "--no-block", unit])
             .map_err(anyhow::Error::msg)?;
         // The service must still be enabled after a power cut, which is what users test next.
@@ -96,29 +112,60 @@ pub fn init(args: &InitArgs) -> anyhow::Result<ExitCode> {
         writeln!(out, "Start it with: holdfast {} -c {file}", draft.subcommand())?;
     }
 
-    if let Some(peer) = args.peer {
+    print_next_steps(args, &draft, appliance.is_some(), &file)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Checks the combinations of options that clap cannot express, because `--join` allows them.
+fn check_usage(args: &InitArgs) -> Result<(), Failure> {
+    if args.join.is_some() || args.lan.is_some() && args.link.is_some() {
+        Ok(())
+    } else if has_hardware_options(args) {
+        Err(Failure::usage("an appliance needs both --lan and --link"))
+    } else if args.address.len() > 1 {
+        Err(Failure::usage("invalid --address: expected only one in host mode"))
+    } else {
+        Ok(())
+    }
+}
+
+fn has_hardware_options(args: &InitArgs) -> bool {
+    args.lan.is_some() || args.link.is_some() || !args.cores.is_empty()
+}
+
+fn print_next_steps(
+    args: &InitArgs,
+    draft: &Draft,
+    is_appliance: bool,
+    file: &str,
+) -> io::Result<()> {
+    let mut out = io::stdout();
+    if args.peer.is_some() {
         writeln!(
             out,
             "\nPass this file, which contains the secret, to `holdfast init --join` on each other machine:"
         )?;
-        for address in args.witness.into_iter().chain([peer]) {
+        // SSH cannot reach an appliance at its LAN address.
+        let peer = if is_appliance { args.peer_management } else { args.peer };
+        let peer = peer.map_or("PEER".into(), |peer| peer.to_string());
+        for address in args.witness.iter().map(ToString::to_string).chain([peer]) {
             writeln!(out, "  ssh root@{address} holdfast init --join - --start <{file}")?;
         }
     }
-    if let Draft::Node(_) = draft {
+
+    if is_appliance {
+        writeln!(out, "\nCheck and prepare this machine with: holdfast doctor -c {file} --fix")?;
+    } else if let Draft::Node(_) = draft {
         writeln!(
             out,
             "\nIf this machine has a firewall or Docker, `holdfast doctor -c {file}` prints the rules to add."
         )?;
     }
-    Ok(ExitCode::SUCCESS)
+    Ok(())
 }
 
-/// Validates the draft and writes it to a new file, which is removed if the voter could not run.
-fn install(draft: &Draft, path: &Path) -> anyhow::Result<()> {
-    let voter = validate(draft, path)
-        .context("the configuration would be invalid, so nothing was written")?;
-
+/// Writes the draft to a new file, which is removed if the voter could not run.
+fn install(draft: &Draft, voter: Option<Raft>, path: &Path) -> anyhow::Result<()> {
     write_new(path, draft.text()).map_err(|error| match error.kind() {
         io::ErrorKind::AlreadyExists => anyhow::anyhow!(
             "{} already exists; edit it, or remove it to start over",
@@ -136,12 +183,21 @@ fn install(draft: &Draft, path: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns the settings of this machine's voter, if it has one.
-fn validate(draft: &Draft, path: &Path) -> anyhow::Result<Option<Raft>> {
-    Ok(match draft {
-        Draft::Witness(text) => Some(config::witness::parse(text, path, &mut Vec::new())?.raft),
-        Draft::Node(text) => config::parse(text, path, &mut Vec::new())?.register.raft().cloned(),
-    })
+/// The parts of a valid draft that must also suit this machine.
+struct Validated {
+    voter: Option<Raft>,
+    appliance: Option<NodeConfig>,
+}
+
+fn validate(draft: &Draft, path: &Path) -> anyhow::Result<Validated> {
+    if let Draft::Witness(text) = draft {
+        let witness = config::witness::parse(text, path, &mut Vec::new())?;
+        return Ok(Validated { voter: Some(witness.raft), appliance: None });
+    }
+
+    let config = config::parse(draft.text(), path, &mut Vec::new())?;
+    let voter = config.register.raft().cloned();
+    Ok(Validated { voter, appliance: config.node.host.is_none().then_some(config) })
 }
 
 fn check_voter(raft: &Raft) -> anyhow::Result<()> {
@@ -166,29 +222,56 @@ fn write_new(path: &Path, text: &str) -> io::Result<()> {
     File::open(directory)?.sync_all()
 }
 
-/// Returns the `node.toml` of the first node, from which the other machines derive their files.
+/// Returns the `node.toml` of the first node in host mode, from which the other machines derive their files.
 fn first_node(args: &InitArgs, topology: &Topology) -> anyhow::Result<String> {
-    let (peer, port) = args.peer.zip(args.port).context("--peer and --port are required")?;
-    let own = own_address(args.address, peer, topology)?;
+    let peer = args.peer.context("--peer is required")?;
+    let own = own_address(args.address.first().copied(), peer, topology)?;
     let vips: Vec<Cidr> =
         args.vip.iter().map(|text| vip(text, topology)).collect::<Result<_, _>>()?;
     check_addresses(own, peer, args.witness, &vips, topology)?;
 
     let mtu = smallest_mtu(own, &vips, topology);
+    let cluster = cluster_tables(args, &vips, mtu, shared_core_timeout_ms(args))?;
+    let register = register_table(args, own, peer);
+
+    writeln!(io::stdout(), "This machine's address is {own}.")?;
+    Ok(format!(
+        r#"{cluster}
+[node]
+name = "a"
+address = "{own}"
+
+[peer]
+name = "b"
+address = "{peer}"
+{register}"#
+    ))
+}
+
+/// Returns the detection timeout for workers that other programs can delay.
+fn shared_core_timeout_ms(args: &InitArgs) -> u32 {
+    if args.witness.is_some() { TIMEOUT_WITH_WITNESS_MS } else { Host::DETECTION_TIMEOUT_MS }
+}
+
+/// Returns the part of the file that is the same on all nodes.
+fn cluster_tables(
+    args: &InitArgs,
+    vips: &[Cidr],
+    mtu: u32,
+    timeout_ms: u32,
+) -> anyhow::Result<String> {
+    let port = args.port.context("--port is required")?;
     let vips = toml::Value::from(Vec::from_iter(vips.iter().map(ToString::to_string)));
     let backends = backend_entries(&args.backend, port);
     let secret: String = random_bytes::<32>()?.iter().map(|byte| format!("{byte:02x}")).collect();
-    let register = register_table(args, own, peer);
     let ingress = if args.routed {
         "# Each node needs a routing daemon: /usr/share/doc/holdfast/scale-out.md\ningress = \"routed\"\n"
     } else {
         ""
     };
-    let timeout =
-        if args.witness.is_some() { TIMEOUT_WITH_WITNESS_MS } else { Host::DETECTION_TIMEOUT_MS };
     let forward = !args.relay;
+    let forwarder = if args.lan.is_some() { "The node" } else { "The kernel" };
 
-    writeln!(io::stdout(), "This machine's address is {own}.")?;
     Ok(format!(
         r#"# Both nodes have the same file, except that [node] and [peer] are swapped.
 # All keys: /usr/share/doc/holdfast/configuration.md
@@ -200,7 +283,7 @@ secret = "{secret}"
 vip = {vips}
 {ingress}mtu = {mtu}
 # A crash is detected after this time. A longer stall of a machine causes a failover too.
-detection_timeout_ms = {timeout}
+detection_timeout_ms = {timeout_ms}
 # Room for 100,000 clients. Each backend can take about 60,000 per VIP; see sizing.md.
 size = "large"
 
@@ -214,19 +297,11 @@ pool = "backends"
 [[cluster.pool]]
 name = "backends"
 check = "connect"
-# The kernel forwards established connections. TLS and backend failover need `false`.
+# {forwarder} forwards established connections. TLS and backend failover need `false`.
 forward = {forward}
 backend = [
 {backends}]
-
-[node]
-name = "a"
-address = "{own}"
-
-[peer]
-name = "b"
-address = "{peer}"
-{register}"#
+"#
     ))
 }
 
