@@ -343,3 +343,21 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: shop, instance: left}
             exp_annotations: {summary: "The routed node left of cluster shop does not announce the VIPs."}
+  - name: alerts for bonds and further networks
+    interval: 5s
+    input_series:
+      - {series: 'holdfast_bond_member_up{job="shop",instance="left",port="lan",device="m0"}', values: '0x24'}
+      - {series: 'holdfast_bond_member_up{job="shop",instance="left",port="lan",device="m1"}', values: '1x24'}
+      - {series: 'holdfast_network_up{job="shop",instance="left",network="back",port="lan"}', values: '0x24'}
+      - {series: 'holdfast_network_up{job="shop",instance="right",network="back",port="lan"}', values: '1x24'}
+    alert_rule_test:
+      - alertname: HoldfastBondDegraded
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: shop, instance: left, port: lan, device: m0}
+            exp_annotations: {summary: Node left has lost member m0 of its lan bond.}
+      - alertname: HoldfastNetworkDown
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: shop, instance: left, network: back, port: lan}
+            exp_annotations: {summary: Node left cannot reach any host on network back.}

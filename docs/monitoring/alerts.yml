@@ -63,6 +63,18 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Node {{ $labels.instance }} has no carrier on its {{ $labels.port }} port ({{ $labels.device }})."
+      - alert: HoldfastBondDegraded
+        expr: holdfast_bond_member_up == 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Node {{ $labels.instance }} has lost member {{ $labels.device }} of its {{ $labels.port }} bond."
+      - alert: HoldfastNetworkDown
+        expr: holdfast_network_up == 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Node {{ $labels.instance }} cannot reach any host on network {{ $labels.network }}."
       - alert: HoldfastFramesMissed
         expr: rate(holdfast_port_missed_total[5m]) + rate(holdfast_port_no_buffer_total[5m]) > 0
         for: 5m

@@ -58,7 +58,11 @@ pub fn measurements(
 /// Renders the link state of the NICs, followed by their loss counters.
 pub fn ports(ports: &[PortStatus], width: usize) -> Vec<Line<'static>> {
     let all_up = ports.iter().all(|port| port.carrier);
-    let styles = [if all_up { PLAIN } else { BAD }].into_iter().chain(iter::repeat(WARN));
+    let bonds = ports.iter().filter(|port| !port.members.is_empty());
+    let bonds =
+        bonds.map(|bond| if bond.members.iter().all(|member| member.up) { PLAIN } else { WARN });
+    let styles =
+        [if all_up { PLAIN } else { BAD }].into_iter().chain(bonds).chain(iter::repeat(WARN));
     let names = ["ports"].into_iter().chain(iter::repeat(""));
     let lines = status::ports::lines(ports).into_iter().zip(styles).zip(names);
     let line = |((text, style), name): ((String, _), &str)| {
