@@ -2,6 +2,9 @@
 #define ALLOW_EXPERIMENTAL_API
 #include "shim.h"
 
+#include <semaphore.h>
+
+#include <rte_alarm.h>
 #include <rte_eth_bond.h>
 #include <rte_eth_bond_8023ad.h>
 
@@ -22,9 +25,69 @@ int shim_bond_create(const char *name, bool is_lacp, uint16_t member)
 	return rte_eth_bond_xmit_policy_set(bond, BALANCE_XMIT_POLICY_LAYER34);
 }
 
-int shim_bond_add(uint16_t bond, uint16_t member)
+/*
+ * LACP's system ID is the MAC address of the first working member. If it changed when that member fails, the switch would
+ * renegotiate the remaining ones.
+ */
+static int adopt_mac(uint16_t bond, uint16_t member)
 {
-	return rte_eth_bond_member_add(bond, member);
+	struct rte_ether_addr mac;
+	int result = rte_eth_macaddr_get(bond, &mac);
+
+	return result != 0 ? result : rte_eth_dev_default_mac_addr_set(member, &mac);
+}
+
+int shim_bond_add(uint16_t bond, uint16_t member, bool polls_link)
+{
+	struct rte_eth_dev_info info;
+	int result = rte_eth_dev_info_get(member, &info);
+
+	if (result != 0)
+		return result;
+	/* The bond polls only the members without this flag, and no function changes it. */
+	if (polls_link)
+		*(uint32_t *)info.dev_flags &= ~RTE_ETH_DEV_INTR_LSC;
+
+	result = rte_eth_bond_member_add(bond, member);
+	if (result != 0 || rte_eth_bond_mode_get(bond) != BONDING_MODE_8023AD)
+		return result;
+	return adopt_mac(bond, member);
+}
+
+struct link_request {
+	uint16_t port;
+	bool *up;
+	uint32_t *speed_mbps;
+	int result;
+	sem_t done;
+};
+
+static void read_link(void *argument)
+{
+	struct link_request *request = argument;
+
+	request->result = shim_link(request->port, request->up, request->speed_mbps);
+	sem_post(&request->done);
+}
+
+int shim_bond_link(uint16_t port, bool *up, uint32_t *speed_mbps)
+{
+	struct link_request request = { .port = port, .up = up, .speed_mbps = speed_mbps };
+	int result;
+
+	sem_init(&request.done, 0, 0);
+	result = rte_eal_alarm_set(1, read_link, &request);
+	if (result == 0) {
+		/* The wait fails only if a signal interrupts it. */
+		while (sem_wait(&request.done) != 0)
+			continue;
+		result = request.result;
+	} else {
+		/* A failed call may have queued the alarm. */
+		rte_eal_alarm_cancel(read_link, &request);
+	}
+	sem_destroy(&request.done);
+	return result;
 }
 
 bool shim_bond_is_active(uint16_t bond, uint16_t member)

@@ -46,7 +46,9 @@ int shim_errno(void);
 
 /* Creates a bond on the NUMA node of a future member. Returns a negative value on failure. */
 int shim_bond_create(const char *name, bool is_lacp, uint16_t member);
-int shim_bond_add(uint16_t bond, uint16_t member);
+int shim_bond_add(uint16_t bond, uint16_t member, bool polls_link);
+/* Like shim_link, for a bond or a member. Runs in EAL's interrupt thread, where the bond reads the same registers. */
+int shim_bond_link(uint16_t port, bool *up, uint32_t *speed_mbps);
 /* Returns whether the bond transmits on the member. */
 bool shim_bond_is_active(uint16_t bond, uint16_t member);
 

@@ -5,7 +5,10 @@ use std::time::{Duration, Instant};
 use arrayvec::ArrayVec;
 use dpdk_sys as sys;
 
-use super::{Handle, Link, LongFrames, OpenPort, Port, PortConfig, Steering, attach, try_step};
+use super::quirks::{Quirks, driver_name};
+use super::{
+    Handle, Link, LongFrames, OpenPort, Port, PortConfig, Steering, attach, dev_info, try_step,
+};
 use crate::eal::Eal;
 use crate::error::PortError;
 use crate::mbuf::Mbuf;
@@ -34,6 +37,16 @@ pub struct BondMember {
 pub(super) struct Bond {
     pub mode: BondMode,
     pub members: Vec<OpenPort>,
+}
+
+impl Bond {
+    /// Closes the members that would not survive their removal. The bond must be stopped.
+    pub fn close_fragile_members(&mut self) {
+        self.members.retain(|member| {
+            !dev_info(member.id, "bond member")
+                .is_ok_and(|info| Quirks::of(&driver_name(&info)).cannot_leave_bond)
+        });
+    }
 }
 
 impl Port {
@@ -71,9 +84,10 @@ impl Port {
         open.detach = true;
         let bond = open.bond.insert(Bond { mode, members: devices });
         for (device, member) in bond.members.iter().zip(members) {
-            // SAFETY: both ports are attached and stopped, and the bond is closed before its members.
+            let quirks = Quirks::of(&driver_name(&dev_info(device.id, member.name())?));
+            // SAFETY: both ports are attached and stopped, and the bond is stopped before a member is closed.
             try_step(member.name(), "joining the bond", || unsafe {
-                sys::shim_bond_add(open.id, device.id)
+                sys::shim_bond_add(open.id, device.id, quirks.no_link_callbacks)
             })?;
         }
 

@@ -464,11 +464,11 @@ impl Port {
     }
 
     fn link_of(&self, id: u16) -> Result<Link, PortError> {
+        let is_bond = matches!(&self.handle, Handle::Ethdev(open) if open.bond.is_some());
+        let read = if is_bond { sys::shim_bond_link } else { sys::shim_link };
         let (mut up, mut speed_mbps) = (false, 0);
         // SAFETY: the port is open, and both pointers are valid for writes.
-        self.step("reading the link state", || unsafe {
-            sys::shim_link(id, &mut up, &mut speed_mbps)
-        })?;
+        self.step("reading the link state", || unsafe { read(id, &mut up, &mut speed_mbps) })?;
         Ok(Link { up, speed_mbps })
     }
 
@@ -532,7 +532,13 @@ impl Drop for OpenPort {
             if self.started.load(Ordering::SeqCst) {
                 sys::rte_eth_dev_stop(self.id);
             }
-            sys::rte_eth_dev_close(self.id);
+            if let Some(bond) = &mut self.bond {
+                bond.close_fragile_members();
+                // The bond skips the closed members, but logs an error for each.
+                log::record(|| sys::rte_eth_dev_close(self.id));
+            } else {
+                sys::rte_eth_dev_close(self.id);
+            }
             if self.detach && known && !info.device.is_null() {
                 sys::rte_dev_remove(info.device);
             }

@@ -17,6 +17,8 @@ use crate::mempool::Mempool;
 const MAX_L2_LEN: u32 = 18;
 /// GSO frames are passed to the NIC in chunks of this size, because most descriptors hold less than 16 KiB.
 const CHUNK_BYTES: u16 = 4096;
+/// The standby members of a bond are drained once in this many polls, by at most as many bursts.
+const STANDBY_POLLS: u8 = 16;
 
 /// The device queue or packet socket that backs a queue.
 #[derive(Debug)]
@@ -30,6 +32,8 @@ pub(super) struct Ethdev {
     pub port: u16,
     pub queue: u16,
     open: Arc<OpenPort>,
+    /// The number of polls since the standby members were drained. Only an active-backup bond has any.
+    standby_polls: Option<u8>,
 }
 
 #[derive(Debug)]
@@ -85,7 +89,9 @@ impl QueuePair {
         configured: &Configured,
         pool: &Mempool,
     ) -> Self {
-        let transport = || Ethdev { port: open.id, queue, open: Arc::clone(open) };
+        let mode = open.bond.as_ref().map(|bond| bond.mode);
+        let standby_polls = (mode == Some(BondMode::ActiveBackup)).then_some(0);
+        let transport = || Ethdev { port: open.id, queue, open: Arc::clone(open), standby_polls };
         Self::new(Transport::Ethdev(transport()), Transport::Ethdev(transport()), configured, pool)
     }
 
@@ -341,6 +347,38 @@ impl TxQueue {
 impl Ethdev {
     #[inline]
     pub fn receive<const N: usize>(&mut self, into: &mut ArrayVec<Mbuf, N>) {
+        if let Some(polls) = &mut self.standby_polls {
+            *polls = (*polls + 1) % STANDBY_POLLS;
+            if *polls == 0 {
+                self.drain_standby_members();
+            }
+        }
+        self.receive_from(self.port, into);
+    }
+
+    /// The bonding driver polls only the active member. The others would count flooded frames as missed once their rings
+    /// are full, and deliver the stale contents when they become active.
+    #[inline(never)]
+    fn drain_standby_members(&mut self) {
+        for member in self.open.bond.iter().flat_map(|bond| &bond.members) {
+            // SAFETY: both ports are open.
+            if unsafe { sys::shim_bond_is_active(self.port, member.id) } {
+                continue;
+            }
+
+            for _ in 0..STANDBY_POLLS {
+                let mut frames = ArrayVec::<Mbuf, 32>::new();
+                self.receive_from(member.id, &mut frames);
+                if !frames.is_full() {
+                    break;
+                }
+            }
+        }
+    }
+
+    /// `port` is this handle's port or a member of it. The caller must have borrowed the handle mutably.
+    #[inline]
+    fn receive_from<const N: usize>(&self, port: u16, into: &mut ArrayVec<Mbuf, N>) {
         let len = into.len();
         let capacity = into.remaining_capacity().min(usize::from(u16::MAX)) as u16;
         // SAFETY: the port is started and open (`open`), and this handle is the queue's only user. `into` has space
@@ -348,7 +386,7 @@ impl Ethdev {
         // live and exclusively owned.
         unsafe {
             let frames = into.as_mut_ptr().add(len).cast();
-            let received = sys::shim_rx_burst(self.port, self.queue, frames, capacity);
+            let received = sys::shim_rx_burst(port, self.queue, frames, capacity);
             into.set_len(len + usize::from(received));
         }
     }

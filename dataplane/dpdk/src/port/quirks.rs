@@ -29,6 +29,11 @@ pub(super) struct Quirks {
     pub ignores_udp_hashing: bool,
     /// These virtual devices accept a request for receive interrupts, but do not provide an eventfd.
     pub no_rx_interrupts: bool,
+    /// `tap` advertises link state interrupts, but never runs their callbacks, so a bond must poll it. The same
+    /// applies to `em`, whose link state never changes if it relies on the interrupts of an emulated NIC.
+    pub no_link_callbacks: bool,
+    /// In DPDK 24.11, `tap` dereferences a null pointer when a closing bond releases its queues.
+    pub cannot_leave_bond: bool,
 }
 
 impl Quirks {
@@ -42,6 +47,8 @@ impl Quirks {
             raw_rss_entries: driver == "net_e1000_igb",
             resizes_rss_table: driver.starts_with("mlx5"),
             ignores_udp_hashing: driver == "net_netvsc",
+            no_link_callbacks: matches!(driver, "net_tap" | "net_e1000_em"),
+            cannot_leave_bond: driver == "net_tap",
             no_rx_interrupts: matches!(
                 driver,
                 "net_memif" | "net_af_packet" | "net_af_xdp" | "net_null" | "net_pcap" | "net_ring"

@@ -7,6 +7,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod af_packet;
+mod bond;
 mod eal;
 mod echo;
 mod gso;
