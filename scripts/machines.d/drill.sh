@@ -11,6 +11,7 @@ kernel     NICs with kernel drivers (af_packet); each machine shuts down and boo
 cable      the LAN cable of the primary is temporarily unplugged
 power      both machines lose power simultaneously, without having been prepared by `doctor --fix`
 groups     two groups with forwarding and replay; one machine loses power while an HTTP backend is killed
+networks   two networks, with an active-backup and an LACP bond; the primary loses each member, a network, and power
 host       host mode as in docs/getting-started.md; a PostgreSQL session survives a power cut of each machine
 package    the package is installed, then upgraded and removed while the node is serving clients
 '
@@ -184,7 +185,7 @@ install_pair() { # install_pair PROFILE LAN-DEVICE LINK-DEVICE
     local node
     both apt-get install -y --no-install-recommends /root/holdfast.deb
     for node in "${NODES[@]}"; do
-        node_toml "$node" "$@" >"$WORK/node.toml"
+        "${NODE_TOML:-node_toml}" "$node" "$@" >"$WORK/node.toml"
         chmod 600 "$WORK/node.toml"
         put "$node" "$WORK/www" /srv/
         if [ "$node" = right ]; then echo 'long_segments.tso = false'; else echo 'long_segments.tso = true'; fi >"$WORK/profile.toml"

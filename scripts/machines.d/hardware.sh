@@ -31,6 +31,9 @@ address_of() { # address_of lan|link MODEL: the card's PCI address
 interface_of() { # interface_of lan|link MODEL: how Debian calls it while the kernel has it
     echo "enp0s$((FIRST_SLOT[$1] + $(place_of "$2")))"
 }
+tap_of() { # tap_of NODE lan|link MODEL: the host's end of the cable
+    echo "$2$(place_of "$3")-$1"
+}
 
 networks() {
     ! ip netns list | grep -q '^hfm-net\b' || return 0
@@ -54,7 +57,7 @@ cards_of() {
     local network model name tap device slot
     for network in lan link; do
         for model in "${MODELS[@]}"; do
-            name=$network-$model tap=$network$(place_of "$model")-$1
+            name=$network-$model tap=$(tap_of "$1" "$network" "$model")
             in_net ip link show "$tap" >/dev/null 2>&1 || in_net ip tuntap add "$tap" mode tap
             in_net ip link set dev "$tap" mtu 9000 master "$network" up
             slot=$((FIRST_SLOT[$network] + $(place_of "$model"))) device=$model
@@ -204,7 +207,7 @@ down() {
     [ ! -e "$MACHINES_DIR/kind" ] || cut_power "${NODES[@]}"
     rm -f "$MACHINES_DIR/kind"
     local space
-    for space in hfm-client hfm-net; do
+    for space in hfm-backend hfm-client hfm-net; do
         ! ip netns list | grep -q "^$space\b" || ip netns delete "$space"
     done
 }
