@@ -5,15 +5,13 @@
 # A bond has both NICs of one model, so the case moves their cables.
 # shellcheck shell=bash
 
-# virtio, e1000e or vmxnet3.
-ACTIVE_BACKUP_MODEL=${ACTIVE_BACKUP_MODEL:-virtio}
+ACTIVE_BACKUP_MODEL=virtio
 # QEMU's other models leave checksums to the host, and the userspace datapath of Open vSwitch does not complete them.
 LACP_MODEL=e1000
 BACK_VLAN=30 BACK_VIP=10.30.0.100 BACKEND=10.30.0.20
 
 case_networks() {
-    local node link_model=virtio
-    [ "$ACTIVE_BACKUP_MODEL" != virtio ] || link_model=e1000e
+    local node link_model=e1000e
     install_missing ethtool openvswitch-switch
     up "$PACKAGE"
     start_switch
