@@ -49,6 +49,7 @@ test_package() (
     inside sh -c 'holdfast lab up && holdfast lab down'
     say "holdfast try"
     inside holdfast try
+    test_bond "$EXAMPLE"
     say "the package works"
 )
 
@@ -64,5 +65,30 @@ test_tarball() (
     plugins=$(grep -aoP 'DPDK_PLUGIN_PATH=\K[[:graph:]]+' "$(cc -print-file-name=librte_eal.a)")
     install -D /dev/null "$ROOT$plugins/librte_net_invalid.so"
     inside holdfast try
+    test_bond /usr/local/share/doc/holdfast/examples/node.toml
     say "the tarball works on Debian $2"
 )
+
+# test_bond EXAMPLE: runs the example node on a bond of TAP devices, in a private network namespace.
+test_bond() {
+    say "a node on a bond"
+    install -m 600 /dev/null "$ROOT/root/bond.toml"
+    sed -e "s/^secret = \"\"/secret = \"$(inside openssl rand -hex 32)\"/" -e 's/"af_packet"/"net_tap"/' \
+        -e 's/"eth1"/["m0", "m1"]\nbond = "active-backup"/' "$ROOT$1" >"$ROOT/root/bond.toml"
+    declare -f say die until_true bond_is lose_bond_members >"$ROOT/root/bond.sh"
+    quietly inside unshare --net bash -ec '. /root/bond.sh; lose_bond_members'
+}
+
+lose_bond_members() {
+    ip link set lo up
+    holdfast run -c /root/bond.toml &
+    trap 'kill -KILL $!' EXIT
+    until_true 60 "both members to be up" bond_is 'map(.up) == [true, true]'
+    ip link set m0 down
+    until_true 30 "m1 to replace m0" bond_is 'map(.up, .active) == [false, false, true, true]'
+    ip link set m0 up
+    ip link set m1 down
+    until_true 30 "m0 to replace m1" bond_is 'map(.up, .active) == [true, true, false, false]'
+}
+
+bond_is() { holdfast status --json | jq -en "input.details.ports[0].members | $1"; }
