@@ -38,7 +38,7 @@ pub struct Cli {
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    Init(InitArgs),
+    Init(Box<InitArgs>),
     Doctor(DoctorArgs),
     Check(CheckArgs),
     Run(RunArgs),

@@ -2,7 +2,8 @@
 
 use serde_json::Value;
 
-use harness::{ECHO, Lab};
+use crate::fast_path::{Connection, listen, service};
+use harness::{ECHO, Lab, count, wait_for};
 
 /// Returns the output of `holdfast status --latency` for `node`.
 fn latency_of(lab: &Lab, node: &str, extra_args: &[&str]) -> String {
@@ -73,4 +74,46 @@ fn histograms_fill_on_both_nodes_and_can_be_reset() {
     );
     let text = latency_of(&lab, "b", &["--per-core"]);
     assert!(text.contains("segments per poll: ") && text.contains("worker 0 on core"), "{text}");
+}
+
+const KERNEL_NOTE: &str = "packets that the kernel forwarded";
+
+/// Opens a forwarded connection, and resets the histograms so that they exclude its handshake.
+fn forwarded_connection(options: &[&str]) -> (Lab, Connection) {
+    let lab = Lab::up_with(options).with_slow_detection().serving(service(1000, "10.77.0.20"));
+    let connection = Connection::open(&lab, &listen(&lab), "10.77.0.100:1000");
+    latency_of(&lab, "a", &["--reset"]);
+    (lab, connection)
+}
+
+#[test]
+fn forwarded_packets_are_timed() {
+    let (lab, connection) = forwarded_connection(&["--backend", "--vdev", "net_af_packet"]);
+    for _ in 0..100 {
+        connection.exchange(1, 1);
+    }
+
+    let report = histograms_of(&lab, "a", &[]);
+    assert!(count(&report["all"]["rx_to_tx_ns"]["count"]) >= 200, "{report}");
+    assert_consistent(&report, "rx_to_tx_ns");
+    assert!(!latency_of(&lab, "a", &[]).contains(KERNEL_NOTE));
+}
+
+#[test]
+fn packets_that_the_kernel_forwards_are_reported_as_untimed() {
+    let (lab, connection) = forwarded_connection(&["--backend", "--host"]);
+    let untimed = || count(&histograms_of(&lab, "a", &[])["untimed_packets"]);
+    wait_for("the kernel to forward packets", 20, || {
+        for _ in 0..100 {
+            connection.exchange(1, 1);
+        }
+        untimed() >= 100
+    });
+    assert!(latency_of(&lab, "a", &[]).contains(KERNEL_NOTE));
+
+    // The node collects the kernel's counts periodically, so some can arrive after a reset.
+    wait_for("a reset to clear the count", 20, || {
+        latency_of(&lab, "a", &["--reset"]);
+        untimed() == 0
+    });
 }

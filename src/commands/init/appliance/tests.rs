@@ -35,7 +35,7 @@ fn machine() -> Machine {
 fn args(options: &str) -> InitArgs {
     let cli = Cli::try_parse_from(format!("holdfast init {options}").split_whitespace());
     let Command::Init(args) = cli.unwrap().command else { unreachable!() };
-    args
+    *args
 }
 
 fn parse(text: &str) -> NodeConfig {
