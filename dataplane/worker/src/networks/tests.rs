@@ -4,7 +4,7 @@ use std::sync::Arc;
 use arrayvec::ArrayVec;
 use engine::addr::Addr;
 use engine::wire::ethernet::{self, ETHERTYPE_ARP, ETHERTYPE_IPV4, ETHERTYPE_IPV6, Mac};
-use engine::wire::{arp, ipv6, mld, ndp};
+use engine::wire::{arp, checksum, ipv6, mld, ndp};
 use replication::Outcomes;
 
 use super::*;
@@ -120,6 +120,25 @@ fn frame_is_accepted_only_from_the_network_of_both_addresses() {
     assert_eq!(rig.accepts(&ipv4([10, 8, 0, 7], [10, 1, 0, 100])), [false, true, false]);
     assert_eq!(rig.accepts(&ipv4([10, 2, 0, 7], [10, 2, 0, 100])), [false, false, true]);
     assert_eq!(rig.accepts(&ipv4([10, 0, 0, 7], [10, 2, 0, 100])), [false; 3]);
+}
+
+#[test]
+fn icmp_error_belongs_to_the_network_of_the_quoted_packet() {
+    let (router, vip) = ([192, 0, 2, 7], [10, 2, 0, 100]);
+    let too_big_for = |remote: [u8; 4]| {
+        let header = [[0x45, 0, 0, 56], [0; 4], [64, 1, 0, 0], router, vip];
+        let quoted = [[0x45, 0, 5, 220], [0; 4], [64, 6, 0, 0], vip, remote, [1; 4], [2; 4]];
+        let mut packet = [&header[..], &[[3, 4, 0, 0], [0, 0, 5, 0]], &quoted].concat().concat();
+        for (covered, at) in [(0..20, 10), (20..56, 22)] {
+            let sum = checksum::checksum(&packet[covered]);
+            packet[at..at + 2].copy_from_slice(&sum.to_be_bytes());
+        }
+        frame(MAC, ETHERTYPE_IPV4, &packet)
+    };
+
+    let mut rig = Rig::new();
+    assert_eq!(rig.accepts(&too_big_for([10, 9, 0, 7])), [false, false, true]);
+    assert_eq!(rig.accepts(&too_big_for([10, 0, 0, 7])), [false; 3]);
 }
 
 #[test]

@@ -5,6 +5,7 @@ use std::cmp::Reverse;
 use arrayvec::ArrayVec;
 use engine::addr::Addr;
 use engine::wire::ethernet::{self, ETHERTYPE_ARP, ETHERTYPE_IPV4, ETHERTYPE_IPV6};
+use engine::wire::icmp_error::IcmpError;
 use engine::wire::{self, arp, icmpv6, ipv6};
 
 use crate::config::AddressConfig;
@@ -143,8 +144,16 @@ impl Topology {
     #[must_use]
     pub fn network_of(&self, frame: &[u8]) -> Option<usize> {
         let Some([source, destination]) = addresses_of(frame) else { return Some(LAN) };
-        let network = self.locate(source);
-        (self.locate(destination) == network).then_some(network)
+        let network = self.locate(destination);
+        (self.locate(source) == network || self.is_error_about(network, frame)).then_some(network)
+    }
+
+    /// Any router on a path may send an ICMP error, so the quoted packet replaces its source address.
+    #[cold]
+    fn is_error_about(&self, network: usize, frame: &[u8]) -> bool {
+        IcmpError::parse(&frame[ethernet::HEADER_LEN..]).is_ok_and(|IcmpError { flow, .. }| {
+            self.locate(flow.local.addr) == network && self.locate(flow.remote.addr) == network
+        })
     }
 }
 
