@@ -65,7 +65,9 @@ RULES
 
 # set_cable NODE MEMBER up|down
 set_cable() {
-    ip -n "hf-$1" link set "$2" "$3"
+    local carrier=on
+    [ "$3" = up ] || carrier=off
+    ip -n "hf-$1" link set "$2" carrier "$carrier"
     ip -n "hf-$1" link set "cable-$2" "$3"
 }
 

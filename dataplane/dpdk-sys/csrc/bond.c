@@ -25,18 +25,6 @@ int shim_bond_create(const char *name, bool is_lacp, uint16_t member)
 	return rte_eth_bond_xmit_policy_set(bond, BALANCE_XMIT_POLICY_LAYER34);
 }
 
-/*
- * LACP's system ID is the MAC address of the first working member. If it changed when that member fails, the switch would
- * renegotiate the remaining ones.
- */
-static int adopt_mac(uint16_t bond, uint16_t member)
-{
-	struct rte_ether_addr mac;
-	int result = rte_eth_macaddr_get(bond, &mac);
-
-	return result != 0 ? result : rte_eth_dev_default_mac_addr_set(member, &mac);
-}
-
 int shim_bond_add(uint16_t bond, uint16_t member, bool polls_link)
 {
 	struct rte_eth_dev_info info;
@@ -47,11 +35,7 @@ int shim_bond_add(uint16_t bond, uint16_t member, bool polls_link)
 	/* The bond polls only the members without this flag, and no function changes it. */
 	if (polls_link)
 		*(uint32_t *)info.dev_flags &= ~RTE_ETH_DEV_INTR_LSC;
-
-	result = rte_eth_bond_member_add(bond, member);
-	if (result != 0 || rte_eth_bond_mode_get(bond) != BONDING_MODE_8023AD)
-		return result;
-	return adopt_mac(bond, member);
+	return rte_eth_bond_member_add(bond, member);
 }
 
 struct link_request {
