@@ -43,6 +43,10 @@ pub(super) fn plan(seed: u64) -> Plan {
         Arc::make_mut(&mut machine.shard).max_packets_per_step = 16;
         machine.gate_frames = 32;
         machine.queue_frames = 32;
+        // Half of the mass resets must also take their connections back from the kernel.
+        if seed % 8 == 6 {
+            machine.offloaded_per_shard = 64;
+        }
     }
     add_clients(&mut plan, crowd, random);
     if crowd == Crowd::Faults {
