@@ -203,9 +203,11 @@ pub(super) fn cross_check(config: &NodeConfig, check: &mut Checker) {
 }
 
 fn check_bond(port: &PortSettings<'_>, check: &mut Checker) {
-    // A cloud's NICs always report a link, and accept only their own MAC address.
+    // A cloud's NICs always report a link, and accept only their own MAC address. A bond of
+    // vmxnet3 NICs never notices an unplugged member.
     let device = &port.profile.device;
-    let reports_link = port.is_tap() || device.attach == Attach::Pci && device.flooded;
+    let reports_link = port.is_tap()
+        || device.attach == Attach::Pci && device.flooded && device.driver != "net_vmxnet3";
     if port.bond.is_none() || reports_link {
         return;
     }

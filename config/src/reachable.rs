@@ -70,7 +70,7 @@ pub fn source_networks(cluster: &Cluster, node: &Node, check: &mut Checker) {
             "direct server return needs the services' VIPs and the backends in one network; set forward = true".to_owned()
         } else {
             format!(
-                "set source to a VIP in network {theirs}, and source_only = true; use a pool for each network"
+                "set source to a VIP in network {theirs}, and source_only = true; a pool's backends must share one network"
             )
         };
         check.fail(&format!("cluster.pool[{index}]"), message, hint);

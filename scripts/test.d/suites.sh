@@ -19,7 +19,7 @@ SUITES=(
     "recipes       the manual's recipes; needs kube-apiserver and kubectl, or micromamba"
     "measurements  short runs of the benchmarks for lossy paths and commit rules"
     "fuzz          a few seconds of each fuzz target"
-    "debian13      the demo on Debian 13"
+    "debian13      the demo and bonds on Debian 13"
     "package       the package and the tarball in clean systems"
     "machines      virtual machines with PCI NICs, systemd and power cuts"
 )

@@ -115,7 +115,7 @@ pub struct PoolSection {
     pub when_up: Option<String>,
 }
 
-/// `[[cluster.pool.backend]]`: a backend on the service LAN or behind its gateway.
+/// `[[cluster.pool.backend]]`: a backend in one of the node's networks or behind a router.
 #[derive(Debug, Clone, Deserialize)]
 pub struct BackendSection {
     /// Backend name. Required.

@@ -90,6 +90,7 @@ fn unworkable_bonds_and_bridges_are_rejected() {
         &[
             ("net_tap", "net_af_packet", "net_af_packet cannot report a member's lost link"),
             ("net_tap", "ena", "net_ena cannot report"),
+            ("net_tap", "vmxnet3", "net_vmxnet3 cannot report"),
             ("bond = \"lacp\"", "", "lists 2 devices"),
             ("lacp", "balance-rr", "unknown value"),
             ("m1", "m0", "already used"),
