@@ -84,15 +84,6 @@ impl Recorder {
         self.began_ns
     }
 
-    /// Records the packets that this poll has forwarded on receipt. `total` is cumulative.
-    #[inline]
-    pub fn forwarded(&mut self, total: u64) {
-        if total != self.forwarded {
-            let packets = total - std::mem::replace(&mut self.forwarded, total);
-            self.to_nic.push(Run { rx_ns: Some(self.began_ns), step_ns: self.began_ns, packets });
-        }
-    }
-
     /// Records that all required nodes have confirmed the log up to `lsn`.
     pub fn confirmed(&mut self, group: u8, lsn: Lsn) {
         let log = &mut self.logs[usize::from(group)];
@@ -150,6 +141,23 @@ impl Recorder {
             latency.gate_ns.saturating_record_n(waited_ns, run.packets);
             to_nic.push(run);
         });
+    }
+
+    /// Records the packets that this poll has forwarded, before its [`end`](Self::end). `total` is
+    /// cumulative.
+    #[inline]
+    pub fn forwarded(&mut self, now_ns: u64, total: u64, drained: bool) {
+        let packets = total - std::mem::replace(&mut self.forwarded, total);
+        if packets == 0 {
+            return;
+        }
+
+        if drained {
+            let took_ns = now_ns.saturating_sub(self.began_ns);
+            self.latency.rx_to_tx_ns.saturating_record_n(took_ns, packets);
+        } else {
+            self.to_nic.push(Run { rx_ns: Some(self.began_ns), step_ns: self.began_ns, packets });
+        }
     }
 
     /// Ends a busy poll in which the NIC accepted `frames` LAN frames. `drained` is set if the queue is now empty.
