@@ -47,6 +47,8 @@ test_package() (
     inside holdfast check -c "$NODE"
     say "holdfast lab"
     inside sh -c 'holdfast lab up && holdfast lab down'
+    say "holdfast lab report"
+    inside holdfast lab report
     say "holdfast try"
     inside holdfast try
     test_bond "$EXAMPLE"
@@ -84,10 +86,10 @@ lose_bond_members() {
     holdfast run -c /root/bond.toml &
     trap 'kill -KILL $!' EXIT
     until_true 60 "both members to be up" bond_is 'map(.up) == [true, true]'
-    ip link set m0 down
+    ip link set m0 carrier off
     until_true 30 "m1 to replace m0" bond_is 'map(.up, .active) == [false, false, true, true]'
-    ip link set m0 up
-    ip link set m1 down
+    ip link set m0 carrier on
+    ip link set m1 carrier off
     until_true 30 "m0 to replace m1" bond_is 'map(.up, .active) == [true, true, false, false]'
 }
 

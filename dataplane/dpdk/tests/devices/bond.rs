@@ -29,11 +29,11 @@ fn active_backup_survives_the_loss_of_each_member_without_stale_frames() {
             assert_ne!(members[0].is_active, members[1].is_active);
             let active = usize::from(members[1].is_active);
 
-            run(&format!("ip link set a{active} down"));
+            run(&format!("ip link set a{active} carrier off"));
             bonds.await_usable([active != 0, active != 1], [true, true]);
             bonds.assert_delivery();
 
-            run(&format!("ip link set a{active} up"));
+            run(&format!("ip link set a{active} carrier on"));
             bonds.await_usable([true, true], [true, true]);
             bonds.assert_delivery();
             assert!(!bonds.ends[0].port.bond_members().unwrap()[active].is_active);
@@ -57,11 +57,11 @@ fn lacp_distributes_flows_and_survives_the_loss_of_each_member() {
                 assert!(frames_sent(member) - before >= u64::from(FLOWS / 2), "{member}");
             }
 
-            set_cable(lost, "down");
+            set_cable(lost, "carrier off");
             let remaining = [lost != 0, lost != 1];
             bonds.await_usable(remaining, remaining);
             bonds.assert_delivery();
-            set_cable(lost, "up");
+            set_cable(lost, "carrier on");
         }
     });
 }
