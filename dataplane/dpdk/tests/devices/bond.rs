@@ -60,6 +60,7 @@ fn lacp_distributes_flows_and_survives_the_loss_of_each_member() {
             set_cable(lost, "carrier off");
             let remaining = [lost != 0, lost != 1];
             bonds.await_usable(remaining, remaining);
+            bonds.await_speed_of_one_member();
             bonds.assert_delivery();
             set_cable(lost, "carrier on");
         }
@@ -117,6 +118,16 @@ impl Bonds {
         });
     }
 
+    /// A bond keeps sending on a lost member until it has polled that link itself.
+    fn await_speed_of_one_member(&self) {
+        for End { port, .. } in &self.ends {
+            let speed_mbps = port.bond_members().unwrap()[0].link.speed_mbps;
+            wait_for("the bond to drop the member", || {
+                (port.link().unwrap().speed_mbps == speed_mbps).then_some(())
+            });
+        }
+    }
+
     /// Asserts that a broadcast of each flow arrives exactly once, in both directions.
     fn assert_delivery(&mut self) {
         for (from, to) in [(0, 1), (1, 0)] {
@@ -124,7 +135,6 @@ impl Bonds {
             for flow in 0..FLOWS {
                 let end = &mut self.ends[from];
                 let mut frames = ArrayVec::from([broadcast(end, flow, self.round)]);
-                // A lost member refuses frames until the bond has polled its link.
                 wait_for("a transmission", || {
                     (end.queues.tx.transmit(&mut frames) == 1).then_some(())
                 });
