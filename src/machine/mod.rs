@@ -177,6 +177,10 @@ pub fn prepare_ports(config: &NodeConfig, system: &System, outcome: &mut Outcome
                 system,
                 outcome,
             );
+        } else if port.profile.device.driver == tap::DRIVER {
+            if let Err(refusal) = tap::check_name(port.device, system) {
+                outcome.refused.push((port.area, refusal));
+            }
         } else if let Some(nic) = Nic::find(port.device, port.profile, system) {
             match nic.bind_for_dpdk() {
                 Ok(done) => outcome.done.extend(done),

@@ -2,10 +2,24 @@
 
 use config::MacAddress;
 
-use super::netdev;
 use super::system::System;
+use super::{Refusal, netdev};
 
 pub const DRIVER: &str = "net_tap";
+
+/// Fails if another kind of interface has the name, which DPDK reports only as an invalid argument.
+pub fn check_name(device: &str, system: &System) -> Result<(), Refusal> {
+    let link = netdev::link(system, None, device);
+    if link.is_ok_and(|link| link.info.kind.as_deref() != Some("tun")) {
+        return Err(Refusal {
+            message: format!("cannot create tap {device}: another interface has that name"),
+            fix: format!(
+                "set device to an unused name, and bridge to a bridge that contains {device}"
+            ),
+        });
+    }
+    Ok(())
+}
 
 /// Fails unless `bridge` is an existing Linux bridge.
 pub fn check_bridge(bridge: &str, system: &System) -> Result<(), String> {

@@ -257,3 +257,17 @@ fn vip_is_reachable_only_from_its_own_network() {
     assert_eq!(interfaces_with_packets(&file), BTreeSet::from([0, 1]));
     assert!(lab.node(lab.primary()).worker_counter("drop_wrong_network") > 0);
 }
+
+#[test]
+fn tap_device_cannot_have_the_name_of_another_interface() {
+    let lab = Lab::up();
+    lab.write("node.toml", &configuration(&lab, "a", &Cabling { profile: "net_tap", ..TWO_PORTS }));
+    lab.write("idle.toml", "");
+
+    for command in ["doctor", "run"] {
+        let line =
+            format!("! STATE_DIRECTORY=$WORK timeout 20 holdfast {command} -c node.toml 2>&1");
+        let output = lab.sh_on("a", &line);
+        assert!(output.contains("cannot create tap lan0: another interface"), "{output}");
+    }
+}

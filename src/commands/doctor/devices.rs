@@ -97,7 +97,9 @@ fn has_carrier(directory: &str, system: &System) -> bool {
 }
 
 fn tap(port: &Port<'_>, system: &System, report: &mut Report) {
-    if system.exists("/dev/net/tun") {
+    if let Err(refusal) = machine::tap::check_name(port.device, system) {
+        report.error(port.area, refusal.message, refusal.fix);
+    } else if system.exists("/dev/net/tun") {
         report.ok(port.area, format!("tap {} will be created at startup", port.device));
     } else {
         let fix = "modprobe tun && echo tun >> /etc/modules-load.d/holdfast.conf\n\
@@ -112,6 +114,11 @@ fn tap(port: &Port<'_>, system: &System, report: &mut Report) {
             }
             Err(message) => report.error(port.area, message, machine::tap::bridge_remedy(bridge)),
         }
+    } else {
+        report.note(
+            port.area,
+            format!("tap {} has no bridge, so you must connect it yourself", port.device),
+        );
     }
 }
 
