@@ -236,7 +236,13 @@ impl Track {
                 self.start_quick_probes(now_us);
             }
             Phase::Open(open) => {
-                open.unanswered_keepalives += u8::from(notice == Notice::Keepalive);
+                // After a lost sample, a client may ignore the probe's stale ACK, and only the
+                // backend's reply would correct it.
+                let may_be_ignored = self.sight == Sight::Samples
+                    && !may_probe_backend
+                    && connection.introduced_at().is_none();
+                open.unanswered_keepalives +=
+                    u8::from(notice == Notice::Keepalive && !may_be_ignored);
                 open.probed_at = Tick::at(now_us);
                 self.phase.set_shortcut(false);
             }
