@@ -350,8 +350,9 @@ pub fn parse(
     let base = path.parent().unwrap_or(Path::new(""));
     let profiles = Profiles::load(&file.node, base, warnings).map_err(invalid)?;
     let config = validate::validate(&file, host, base, profiles).map_err(invalid)?;
-    let unsafe_pools = standby::warnings(&config.cluster.pools);
-    warnings.extend(unsafe_pools.map(|warning| format!("{}: {warning}", path.display())));
+    let about_pools =
+        standby::warnings(&config.cluster.pools).chain(pools::warnings(&config.cluster.pools));
+    warnings.extend(about_pools.map(|warning| format!("{}: {warning}", path.display())));
     let nonfatal = config.nonfatal.into_iter().map(|problem| problem.located(&lines)).collect();
     Ok(NodeConfig { nonfatal, source: Source::new(path, text), ..config })
 }

@@ -92,6 +92,16 @@ pub fn pools(
     pools
 }
 
+/// Warns of the pools that accept no clients. Service discovery can render those, which must not block other changes.
+pub fn warnings(pools: &[PoolSettings]) -> impl Iterator<Item = String> {
+    let closed =
+        pools.iter().filter(|pool| pool.backends.iter().all(|backend| backend.weight == 0));
+    closed.map(|pool| {
+        let condition = if pool.backends.is_empty() { "" } else { " with a weight above 0" };
+        format!("pool \"{}\" has no backend{condition}, so its clients are refused", pool.name)
+    })
+}
+
 /// Validates all keys of a pool except its name.
 fn read_pool(
     section: &PoolSection,
@@ -102,20 +112,12 @@ fn read_pool(
 ) -> PoolSettings {
     let count = backend_count(section);
     let message = format!("pool \"{name}\" has {count} backends");
-    let hint =
-        "expected 1 to 1024, e.g. [[cluster.pool.backend]] name=\"pg1\" address=\"10.0.5.11:5432\"";
-    let is_valid = (1..=bounds::BACKENDS.max as usize).contains(&count);
+    let hint = "expected at most 1024; split the pool";
+    let is_valid = count <= bounds::BACKENDS.max as usize;
     check.require(is_valid, &format!("{key}.backend"), message, hint);
 
     let mut pool = PoolSettings::new(name, &[]);
     pool.backends = backends(section, key, vips, check);
-    let all_zero = count > 0 && section.backends.iter().all(|backend| backend.weight == Some(0));
-    let message = format!(
-        "no backend in pool \"{name}\" has a weight above 0, so all clients would be reset"
-    );
-    let hint = "give at least one backend a positive weight, e.g. weight = 1";
-    check.require(!all_zero, &format!("{key}.backend"), message, hint);
-
     pool.sources = sources(section, key, vips, check);
     pool.sources_only = section.source_only;
     if section.source_only && section.source.is_empty() {

@@ -72,7 +72,7 @@ fn check_pool(section: &PoolSection, key: &str, is_stateless: bool, check: &mut 
     if is_stateless {
         let count = super::pools::backend_count(section);
         let message = "a pool with a standby needs at least two backends";
-        check.require(count >= 2, &format!("{key}.backend"), message, "add a backend");
+        check.require(count != 1, &format!("{key}.backend"), message, "add a backend");
     } else {
         check_stateful_backends(section, key, check);
     }

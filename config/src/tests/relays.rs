@@ -19,7 +19,6 @@ fn relay_names_a_pool_of_backends() {
     for (relay, pool, words) in [
         (relay, String::new(), ["cluster.service[0].pool", "missing"]),
         (&named, String::new(), ["unknown pool \"postgres\"", "[[cluster.pool]]"]),
-        (&named, pool.to_owned(), ["has 0 backends", "1 to 1024"]),
         (
             &named,
             backend("10.77.0.100:1"),
@@ -29,6 +28,16 @@ fn relay_names_a_pool_of_backends() {
         (&early, backend("10.0.5.11:1"), ["commit", "expected \"all\" or \"majority\""]),
     ] {
         assert_rejected(read(relay, &pool), &words);
+    }
+}
+
+#[test]
+fn pool_without_usable_backends_causes_only_a_warning() {
+    let unweighted = backend_table("pg1", "10.0.5.11:5432", "weight = 0");
+    for keys in ["", "backend = []", "forward = true\ncheck = \"connect\"", &unweighted] {
+        let config = with_relay("", keys).unwrap();
+        let warnings = Vec::from_iter(crate::pools::warnings(&config.cluster.pools));
+        assert!(warnings[0].starts_with("pool \"pg\" has no backend"), "{warnings:?}");
     }
 }
 

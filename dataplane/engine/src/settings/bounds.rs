@@ -25,7 +25,7 @@ pub const CONNECTIONS: Bounds<u32> = between!(1, 16_777_216);
 pub const RATE: Bounds<u32> = between!(1, 1_000_000);
 /// The number of buffer blocks of a shard, or of one service within a shard.
 pub const BLOCKS: Bounds<u32> = between!(16, 67_108_864);
-pub const BACKENDS: Bounds<u64> = between!(1, 1024);
+pub const BACKENDS: Bounds<u64> = between!(0, 1024);
 pub const WEIGHT: Bounds<u16> = between!(0, 256);
 /// The amount of client data buffered for replay while a response is pending, in KiB.
 pub const REPLAY_KIB: Bounds<u32> = between!(1, 1024);
