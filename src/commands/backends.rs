@@ -10,6 +10,7 @@ use admin::{
     UnreachedGroup,
 };
 use anyhow::{Context, bail, ensure};
+use serde_json::Value;
 
 use crate::{
     cli::{BackendsAction, BackendsArgs},
@@ -29,15 +30,32 @@ pub fn backends(args: &BackendsArgs) -> anyhow::Result<ExitCode> {
         let is_complete = result.elsewhere.is_empty();
         return Ok(if is_complete { ExitCode::SUCCESS } else { exit::PROBLEM.into() });
     }
-    let admin::Status { pools, groups, .. } =
-        client.status().map_err(|error| status::failure(&error))?;
-    let text = if args.json {
-        serde_json::to_string(&pools)? + "\n"
-    } else {
-        render(&pools) + &weight_mismatches(&pools, &groups)
+    let status = client.status().map_err(|error| status::failure(&error))?;
+    let pools = &status.pools;
+    let text = match (args.json, status.knows_counts()) {
+        (true, true) => serde_json::to_string(pools)? + "\n",
+        (true, false) => format!("{}\n", without_counts(pools)?),
+        (false, knows_counts) => {
+            render(pools, knows_counts)
+                + &weight_mismatches(pools, &status.groups)
+                + &missing_groups(&status.groups)
+        }
     };
     io::stdout().write_all(text.as_bytes())?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Replaces the counts with null, so that no script takes a backend for unused.
+fn without_counts(pools: &[PoolStatus]) -> serde_json::Result<Value> {
+    let mut json = serde_json::to_value(pools)?;
+    for pool in json.as_array_mut().into_iter().flatten() {
+        for backend in pool["backends"].as_array_mut().into_iter().flatten() {
+            for count in ["connections", "opened", "failed", "bytes_to", "bytes_from"] {
+                backend[count] = Value::Null;
+            }
+        }
+    }
+    Ok(json)
 }
 
 /// Builds the backend command from the arguments. Returns `None` for `list`.
@@ -93,6 +111,17 @@ fn describe(command: &BackendCommand) -> String {
         + &elsewhere.iter().map(missed).collect::<String>()
 }
 
+/// Returns a line for each group that the counts do not cover.
+fn missing_groups(groups: &[GroupStatus]) -> String {
+    let mut text = String::new();
+    for group in groups.iter().filter(|group| !group.member.state.holds_service()) {
+        let primary = text::printable(group.member.primary.as_deref().unwrap_or("its primary"));
+        text +=
+            &format!("group {} is not counted; run this command on {primary} too\n", group.group);
+    }
+    text
+}
+
 /// Returns a line for each backend whose weight in some group differs from the weight shown in the table.
 fn weight_mismatches(pools: &[PoolStatus], groups: &[GroupStatus]) -> String {
     let mut text = String::new();
@@ -111,7 +140,7 @@ fn weight_mismatches(pools: &[PoolStatus], groups: &[GroupStatus]) -> String {
     text
 }
 
-fn render(pools: &[PoolStatus]) -> String {
+fn render(pools: &[PoolStatus], knows_counts: bool) -> String {
     if pools.is_empty() {
         return "no pools are configured; add a [[cluster.pool]] and a service of kind \"relay\"\n"
             .into();
@@ -131,26 +160,33 @@ fn render(pools: &[PoolStatus]) -> String {
     ]);
     let rows = pools.iter().flat_map(|pool| pool.backends.iter().map(move |b| (pool, b)));
     for (pool, backend) in rows {
-        let total = |text: String| if backend.removed { "-".into() } else { text };
+        let total = |text| text::if_known(knows_counts && !backend.removed, text);
         table.row([
             pool.name.clone(),
             backend.name.clone(),
             backend.address.clone(),
-            weight(backend),
+            text::if_known(knows_counts, weight(backend)),
             health(backend),
             since(backend),
-            text::count(backend.connections),
+            text::if_known(knows_counts, text::count(backend.connections)),
             total(text::count(backend.opened)),
             total(text::count(backend.failed)),
             total(text::bytes(backend.bytes_to)),
             total(text::bytes(backend.bytes_from)),
         ]);
     }
-    table.render(0)
-        + &pools
-            .iter()
-            .map(|pool| replays(pool) + &standby(pool) + &refused(pool))
-            .collect::<String>()
+
+    let mut text = table.render(0);
+    for pool in pools {
+        if pool.backends.is_empty() {
+            text += &format!("{} has no backends, so its clients are refused\n", pool.name);
+        }
+        text += &(replays(pool) + &standby(pool) + &refused(pool));
+    }
+    if !knows_counts {
+        text += "the counts are unknown, because this node does not hold the connections; run this command on the primary\n";
+    }
+    text
 }
 
 /// Returns a line with the pool's replay totals, or an empty string if replay is off.
@@ -314,7 +350,7 @@ mod tests {
         pool.backends.push(BackendStatus { health, ..backend("pg2") });
         let counts = [("no_backend", 7000), ("no_port", 0), ("opened", 9), ("no_such_thing", 3)];
         pool.counters.extend(counts.map(|(name, count)| (name.to_owned(), count)));
-        let text = render(&[pool]);
+        let text = render(&[pool], true);
         let rows: Vec<Vec<_>> = text.lines().map(|row| row.split_whitespace().collect()).collect();
         let expected = "db pg1 10.0.5.11:5432 1 backup - - 1,200 2,000 3 2.0 KiB 5 B";
         assert_eq!(rows[1].join(" "), expected);
@@ -324,7 +360,7 @@ mod tests {
             "clients of db: 3 no such thing",
         ];
         assert_eq!(text.lines().skip(3).collect::<Vec<_>>(), expected);
-        assert!(render(&[]).starts_with("no pools"));
+        assert!(render(&[], true).starts_with("no pools"));
     }
 
     #[test]
@@ -332,7 +368,7 @@ mod tests {
         let counts = ReplayCounts { covered: 4000, replayed: 3, uncovered: 2, diverged: 1 };
         let counters = counts.iter().map(|(name, count)| (name.to_owned(), count)).collect();
         let replay_causes = [("ETag".to_owned(), 1), ("POST".to_owned(), 2)].into();
-        let text = render(&[PoolStatus { counters, replay_causes, ..pool("web") }]);
+        let text = render(&[PoolStatus { counters, replay_causes, ..pool("web") }], true);
         let totals = "\nreplay of web: 4,000 covered, 3 replayed, 2 uncovered, 1 diverged; causes: 1 ETag, 2 POST\n";
         assert!(text.contains(totals) && text.contains("clients of web: 1 reset"), "{text}");
         assert_eq!(text.matches("clients of").count(), 1, "{text}");
@@ -346,7 +382,7 @@ mod tests {
             causes: [("body".to_owned(), 3)].into(),
         };
         let backends = vec![BackendStatus { stale: Some("body".into()), ..backend("b") }];
-        let text = render(&[PoolStatus { backends, standby: Some(standby), ..pool("disk") }]);
+        let text = render(&[PoolStatus { backends, standby: Some(standby), ..pool("disk") }], true);
         for part in
             ["stale: body", "disk: 1 protected, 2 unprotected; causes: 3 body\n", "enable disk/b\n"]
         {
@@ -359,7 +395,7 @@ mod tests {
         let counts =
             PoolCounts { queue_timeouts: 1, no_route: 2, proxy_refused: 3, ..Default::default() };
         let counters = counts.iter().map(|(name, count)| (name.to_owned(), count)).collect();
-        let text = render(&[PoolStatus { counters, ..pool("db") }]);
+        let text = render(&[PoolStatus { counters, ..pool("db") }], true);
         for part in ["2 refused: no route", "3 refused: a proxy in", "1 refused: all backends"] {
             assert!(text.contains(&format!("\nclients of db: {part}")), "{part}: {text}");
         }

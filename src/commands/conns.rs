@@ -30,6 +30,14 @@ pub fn conns(args: &ConnsArgs) -> anyhow::Result<ExitCode> {
     let client = AdminClient::new(&node_socket::choose(&args.socket)?);
     let limit = args.limit.unwrap_or(if args.json { usize::MAX } else { TABLE_ROWS });
     let page = client.connections(&expression, limit).map_err(|error| status::failure(&error))?;
+    if page.total == 0 {
+        let status = client.status().map_err(|error| status::failure(&error))?;
+        anyhow::ensure!(
+            status.knows_counts(),
+            "cannot list the connections: this node does not hold them; run this command on the primary"
+        );
+    }
+
     let text = if args.json { serde_json::to_string(&page.rows)? + "\n" } else { render(&page) };
     io::stdout().write_all(text.as_bytes())?;
     check_complete(&page, limit)?;

@@ -129,6 +129,11 @@ pub fn shell_word(text: &str) -> String {
     }
 }
 
+/// Returns the cell of a table, or a dash if its value is not known.
+pub fn if_known(is_known: bool, cell: String) -> String {
+    if is_known { cell } else { "-".into() }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

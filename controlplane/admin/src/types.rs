@@ -73,6 +73,11 @@ impl Status {
         self.vips.iter().any(|vip| vip.owned) || self.groups.iter().any(|group| group.serving)
     }
 
+    /// Returns whether the node holds the state of a group. Otherwise, all of its counts are 0, whatever the cluster's are.
+    pub fn knows_counts(&self) -> bool {
+        self.members().any(|member| member.state.holds_service())
+    }
+
     /// Returns the node's membership status in each group, including when there is only one group.
     pub fn members(&self) -> impl Iterator<Item = &MemberStatus> {
         let single = self.groups.is_empty().then_some(&self.member);

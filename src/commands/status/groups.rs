@@ -22,7 +22,7 @@ pub fn render(status: &Status) -> String {
             name(&member.home),
             text::printable(&in_sync),
             member.epoch.to_string(),
-            text::count(group.connections),
+            text::if_known(member.state.holds_service(), text::count(group.connections)),
         ]);
     }
     format!("\n{}", table.render(0))

@@ -118,10 +118,12 @@ impl Overview {
         let limit = text::count(counts.capacity.max(counts.limit));
         let open = text::count(counts.open);
         let half_open = text::count(counts.half_open);
-        self.line(
-            "connections",
-            format!("{open} open, {half_open} of them half-open, limit {limit}"),
-        );
+        let connections = if status.knows_counts() {
+            format!("{open} open, {half_open} of them half-open, limit {limit}")
+        } else {
+            "unknown, because this node does not hold them".into()
+        };
+        self.line("connections", connections);
         if let Some(state) = &status.tls {
             self.lines("TLS", tls::lines(state, &status.member.peers, now_unix()));
         }

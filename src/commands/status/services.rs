@@ -11,15 +11,16 @@ pub fn render(status: &Status) -> String {
     }
     let headings = ["service", "port", "connections", "half-open", "buffers", "cookies", "refused"];
     let mut table = Table::with_headings(&headings);
+    let if_known = |cell| text::if_known(status.knows_counts(), cell);
     for service in &status.services {
         table.row([
             text::printable(&service.name),
             listens(service),
-            text::count(service.connections),
-            text::count(service.half_open),
-            text::bytes(service.buffer_bytes),
-            cookies(service),
-            refused(service),
+            if_known(text::count(service.connections)),
+            if_known(text::count(service.half_open)),
+            if_known(text::bytes(service.buffer_bytes)),
+            if_known(cookies(service)),
+            if_known(refused(service)),
         ]);
     }
     format!("\n{}", table.render(0))

@@ -35,6 +35,7 @@ pub fn measurements(
     let [throughput, packets, latency] = numbers.unwrap_or_else(|| ["-"; 3].map(Into::into));
     let open = text::count(status.connections.open);
     let connections = format!("{open}, {} half-open", text::count(status.connections.half_open));
+    let connections = text::if_known(status.knows_counts(), connections);
 
     let line = |name: &str, numbers: &str, value: fn(&Sample) -> Option<u64>| {
         let text = format!("{name:11} {numbers:35} ");
@@ -97,7 +98,9 @@ pub fn peers(peers: &[PeerStatus]) -> Vec<Line<'static>> {
     lines::table(&["node", "role", "in sync", "link", "link 2", "LAN"], peers.iter().map(row))
 }
 
-pub fn backends(pools: &[PoolStatus]) -> Vec<Line<'static>> {
+pub fn backends(status: &Status) -> Vec<Line<'static>> {
+    let pools = &status.pools;
+    let if_known = |cell| text::if_known(status.knows_counts(), cell);
     let row = |pool: &PoolStatus, backend: &BackendStatus| {
         let is_up = backend.health.as_ref().is_none_or(|health| health.state == "up")
             && backend.stale.is_none();
@@ -105,11 +108,11 @@ pub fn backends(pools: &[PoolStatus]) -> Vec<Line<'static>> {
             format!("{}/{}", pool.name, backend.name),
             backend.address.clone(),
             backends::health(backend),
-            backend.weight.to_string(),
-            text::count(backend.connections),
-            text::count(backend.failed),
-            text::bytes(backend.bytes_to),
-            text::bytes(backend.bytes_from),
+            if_known(backend.weight.to_string()),
+            if_known(text::count(backend.connections)),
+            if_known(text::count(backend.failed)),
+            if_known(text::bytes(backend.bytes_to)),
+            if_known(text::bytes(backend.bytes_from)),
         ];
         (cells, if is_up { PLAIN } else { BAD })
     };

@@ -164,7 +164,7 @@ impl Screen {
             ),
             parts::peers(&status.member.peers),
             lines::with_heading(services::render(status).trim_start(), Vec::new()),
-            parts::backends(&status.pools),
+            parts::backends(status),
             parts::events(&self.events, width),
         ]
         .concat()

@@ -406,9 +406,11 @@ fn pools(status: &Status, metrics: &mut Metrics) {
             standby_protection(&pool.name, standby, metrics);
         }
 
-        for (backend, connections) in connections_by_name(pool) {
+        for (backend, connections) in
+            connections_by_name(pool).into_iter().filter(|_| status.knows_counts())
+        {
             let labels = [("pool", &*pool.name), ("backend", backend)];
-            let help = "Number of client connections to the backend.";
+            let help = "Number of client connections to the backend. Absent on a node that holds no state.";
             metrics.gauge("backend_connections", help, &labels, connections as f64);
         }
 
