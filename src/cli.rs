@@ -229,7 +229,8 @@ pub struct CheckArgs {
 
 /// Run a node in the foreground
 ///
-/// SIGTERM or SIGINT stops the node (exit code 0). SIGHUP has the same effect as `holdfast reload`. Logs go to standard
+/// SIGTERM drains the node if a peer can take over, and then stops it (exit code 0). SIGINT stops it at once.
+/// SIGHUP has the same effect as `holdfast reload`. Logs go to standard
 /// error, as configured in [log]. If its configuration or files differ from its peer's, the node keeps running as a
 /// spare and reports the difference.
 #[derive(Debug, Args)]

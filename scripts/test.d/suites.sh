@@ -40,7 +40,7 @@ SERVERS_AND_CLIENTS=(
     # backends, and proxies to compare with
     postgresql nginx-light libnginx-mod-stream apache2-bin haproxy keepalived openssh-server nbdkit
     # host mode's BGP and firewall tests
-    bird2 iptables
+    bird2 iptables systemd
     # the drills' clients
     openssh-client libnbd-bin gnutls-bin golang-go default-jdk-headless wrk nmap busybox python3-cryptography
 )

@@ -28,6 +28,7 @@ pub mod register;
 mod reload;
 mod restart;
 mod rollout;
+mod shutdown;
 mod state_directory;
 pub mod supervisor;
 
@@ -224,6 +225,9 @@ fn run_until_end(
 
     let obstacle = node.supervisor.as_ref().and_then(supervisor::Notifier::failure);
     if is_terminated {
+        if !node.stop.load(Ordering::Relaxed) {
+            shutdown::drain(&node.sources, signals);
+        }
         node.stop();
         return End::Terminated;
     }
@@ -307,6 +311,7 @@ struct Logs {
 type RolloutThread = JoinHandle<Option<(rollout::Next, History)>>;
 
 struct Node {
+    sources: Arc<api::Sources>,
     stop: Arc<AtomicBool>,
     workers: Vec<JoinHandle<runner::Worker>>,
     nics: nics::NicMonitor,
@@ -378,10 +383,11 @@ fn start(
     let rollout =
         rollout::start(Arc::clone(&sources), core.configs, dataplane.actions, interrupter)
             .context("cannot start the rollout thread")?;
-    let admin = api::start(core.socket, sources)?;
+    let admin = api::start(core.socket, Arc::clone(&sources))?;
     admin::restart::finish(&config.admin_socket);
 
     Ok(Node {
+        sources,
         stop,
         workers,
         nics,
@@ -564,6 +570,7 @@ impl Node {
     /// configuration.
     fn stop(self) -> (History, RolloutThread) {
         self.admin.stop();
+        drop(self.sources);
         self.names.stop();
         self.probes.stop();
         self.metrics.into_iter().for_each(metrics::Metrics::stop);

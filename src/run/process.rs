@@ -42,6 +42,7 @@ pub fn random_bytes<const N: usize>() -> anyhow::Result<Zeroizing<[u8; N]>> {
 pub struct Signals {
     caught: Caught,
     is_terminated: Arc<AtomicBool>,
+    has_sigint: Arc<AtomicBool>,
 }
 
 impl Signals {
@@ -53,7 +54,13 @@ impl Signals {
         for signal in [SIGTERM, SIGINT] {
             signal_hook::flag::register(signal, Arc::clone(&is_terminated))?;
         }
-        Ok(Self { caught, is_terminated })
+        let has_sigint = Arc::default();
+        signal_hook::flag::register(SIGINT, Arc::clone(&has_sigint))?;
+        Ok(Self { caught, is_terminated, has_sigint })
+    }
+
+    pub fn has_sigint(&self) -> bool {
+        self.has_sigint.load(Ordering::Relaxed)
     }
 
     /// Returns whether a termination signal has arrived, and leaves it pending.

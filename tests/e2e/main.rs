@@ -52,6 +52,7 @@ mod smoke;
 mod standby;
 mod supervisor;
 mod switchover;
+mod systemd;
 mod takeover;
 mod tls;
 mod trio;

@@ -10,7 +10,7 @@ use std::{
     net::{IpAddr, SocketAddr},
     process,
     sync::{Arc, Mutex},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use admin::{
@@ -22,6 +22,7 @@ use admin::{
 use controlplane::{
     Accepted, MemberStatus, NodeName, Offer, Origin, ReloadView, RoleCommand, status::PeerStatus,
 };
+use crossbeam::atomic::AtomicCell;
 use crossbeam::channel::{Sender, bounded};
 use engine::addr::Endpoint;
 use engine::settings::{BackendConfig, PoolSettings, ServiceSettings};
@@ -67,6 +68,8 @@ pub struct Sources {
     pub fast_path: Option<host_mode::FastPathState>,
     /// Serializes commands, because a member handles only one at a time.
     command_lock: Mutex<()>,
+    /// When the node last received a drain command.
+    pub last_drain: AtomicCell<Option<Instant>>,
 }
 
 impl Sources {
@@ -93,6 +96,7 @@ impl Sources {
             nics,
             fast_path: None,
             command_lock: Mutex::new(()),
+            last_drain: AtomicCell::new(None),
         }
     }
 
@@ -292,6 +296,9 @@ impl AdminSource for Sources {
     }
 
     fn role_command(&self, command: RoleCommand) -> Result<Accepted, RequestError> {
+        if command == RoleCommand::Drain {
+            self.last_drain.store(Some(Instant::now()));
+        }
         Ok(self.control(move |control, now_us| control.node.command(now_us, command))??)
     }
 
