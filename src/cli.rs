@@ -333,7 +333,7 @@ pub struct StatusArgs {
         default_missing_value = "1"
     )]
     pub watch: Option<f64>,
-    /// Exit with 1 unless the connections would survive the loss of the primary
+    /// Exit with 1 unless the connections would survive the loss of the primary, or if the node's file is blocked
     #[arg(long, conflicts_with_all = ["watch", "latency"])]
     pub check: bool,
     /// Print latency histograms instead: RX to TX, gate, link round trip, poll duration, batch size
@@ -643,10 +643,11 @@ pub struct UpgradeCheckArgs {
 Examples:
   holdfast reload
   holdfast reload --dry-run        list the changed keys and their effect on connections
-  holdfast reload --wait           wait until the change is in effect
+  holdfast reload --wait           also wait for the other nodes to load the file
   holdfast reload --json | jq .holds
 
-Exits with 1 if any part fails, or if the files differ from those that another node has loaded.")]
+Exits with 0 if the file is in effect, or waits only for a running peer to load it too. Exits with 1
+if anything else blocks it, or if any part fails.")]
 pub struct ReloadArgs {
     #[command(flatten)]
     pub node: NodeArgs,
@@ -655,10 +656,10 @@ pub struct ReloadArgs {
     /// List the changed keys and their effect on connections, without changing anything
     #[arg(long, conflicts_with_all = ["wait", "follow", "force"])]
     pub dry_run: bool,
-    /// Wait like --wait, but only if all other nodes have already loaded the change
+    /// Deprecated: a reload always waits for a change that all nodes have loaded
     #[arg(long, conflicts_with = "wait")]
     pub follow: bool,
-    /// Apply the file even if it is outdated, and stop waiting for nodes that have gone down since it was loaded
+    /// Treat the file as the newest edit, and do not wait for nodes that are down
     #[arg(long)]
     pub force: bool,
     /// Print JSON

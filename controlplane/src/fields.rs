@@ -26,6 +26,8 @@ pub struct Fields {
     pub file: FileState,
     /// The sender's last reload failed, or its change was abandoned.
     pub reload_failed: bool,
+    /// The [number](crate::Offer::number) of the offer that the sender has abandoned.
+    pub abandoned: Option<u64>,
     pub restart: RestartStage,
     /// See [`PeerLog::revision`](contract::PeerLog::revision).
     pub log_revision: u8,
@@ -151,7 +153,11 @@ impl Fields {
             parts.iter().for_each(|part| put(part));
         };
         field(VERSION, &[&self.version.generation.to_le_bytes(), &[self.version.is_edit.into()]]);
-        field(FILE, &[&[self.file as u8, self.reload_failed.into()]]);
+        let abandoned = self.abandoned.map(u64::to_le_bytes);
+        field(
+            FILE,
+            &[&[self.file as u8, self.reload_failed.into()], abandoned.as_slice().as_flattened()],
+        );
         field(RESTART, &[&[self.restart as u8]]);
         field(LOG_REVISION, &[&[self.log_revision]]);
         let masks = self
@@ -199,7 +205,8 @@ impl Fields {
                     Version { generation: u64::from_le_bytes(generation), is_edit: is_edit != 0 };
             }
             FILE => {
-                let &[file, reload_failed] = value.first_chunk()?;
+                let (&[file, reload_failed], rest) = value.split_first_chunk()?;
+                self.abandoned = rest.first_chunk().copied().map(u64::from_le_bytes);
                 let mut known = [FileState::Pending, FileState::Outdated].into_iter();
                 self.file = known.find(|known| *known as u8 == file).unwrap_or_default();
                 self.reload_failed = reload_failed != 0;

@@ -44,8 +44,8 @@ pub use register::{
 };
 pub use role_command::{Accepted, ErrorCode, RoleCommand, RoleCommandError};
 pub use rollout::{
-    Action, FileStamp, History, Offer, OfferMismatch, Origin, PeerConfig, ReloadView, Target,
-    Ticket,
+    Action, FileStamp, History, Offer, OfferMismatch, Origin, Outcome, PeerConfig, ReloadView,
+    Target, Ticket,
 };
 pub use status::MemberStatus;
 pub use timeline::Timeline;

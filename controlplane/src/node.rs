@@ -13,7 +13,9 @@ use crate::node_state::NodeState;
 use crate::peers::CommandId;
 use crate::register::{PairRegister, Register, View};
 use crate::role_command::{Accepted, RoleCommand, RoleCommandError};
-use crate::rollout::{Action, History, Offer, Origin, ReloadView, Rollout, Ticket};
+use crate::rollout::{
+    Action, FileStamp, History, Offer, Origin, Outcome, ReloadView, Rollout, Ticket,
+};
 use crate::status::MemberStatus;
 
 /// Methods that take a `group` panic if it does not exist.
@@ -197,6 +199,12 @@ impl<R: Register> Node<R> {
     #[must_use]
     pub fn reload_view(&self, now_us: u64) -> ReloadView {
         self.rollout.reload_view(now_us, &self.members[0].standing())
+    }
+
+    /// Returns the outcome that a reload of this file would have.
+    #[must_use]
+    pub fn preview_reload(&self, now_us: u64, offer: Offer, file: FileStamp) -> Outcome {
+        self.rollout.preview(now_us, &self.members[0].standing(), offer, file)
     }
 
     #[must_use]

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::fields::FileState;
 use crate::identity::NodeName;
 use crate::node_state::NodeState;
+use crate::rollout::Outcome;
 use crate::timeline::Timeline;
 
 /// The gate mode of a primary. [`MemberStatus::gate`] is `None` on all other nodes.
@@ -96,6 +97,9 @@ pub struct MemberStatus {
     pub configuration: Option<String>,
     #[serde(default)]
     pub file: FileState,
+    /// The outcome of this node's file, as it was last loaded. Older nodes omit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub outcome: Option<Outcome>,
     /// Why the last reload failed on this node, or why its change was abandoned.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reload_error: Option<String>,
@@ -113,6 +117,22 @@ pub struct MemberStatus {
 }
 
 impl MemberStatus {
+    /// Returns [`Self::outcome`], or an estimate for an older node.
+    #[must_use]
+    pub fn file_outcome(&self) -> Outcome {
+        if let Some(outcome) = &self.outcome {
+            return outcome.clone();
+        }
+        let Some(reload) = &self.reload else { return Outcome::InEffect };
+
+        let awaited = [&reload.waits_for[..], &reload.differs_from].concat();
+        match &reload.failure {
+            Some(failure) => Outcome::failed(failure),
+            None if awaited.is_empty() || self.restarting => Outcome::Applying,
+            None => Outcome::waiting_for(&awaited, self.file == FileState::Outdated),
+        }
+    }
+
     /// Returns whether the connections would survive the loss of the primary, given the faults detected so far.
     #[must_use]
     pub fn is_protected(&self) -> bool {

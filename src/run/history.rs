@@ -5,6 +5,7 @@ use std::{
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
     sync::{Mutex, PoisonError},
+    time::UNIX_EPOCH,
 };
 
 use admin::Unavailable;
@@ -45,6 +46,12 @@ pub fn stamp(file: &NodeConfig, path: &Path) -> FileStamp {
     let changed_ms = fs::metadata(path)
         .map_or(0, |data| data.ctime().saturating_mul(1000) + data.ctime_nsec() / 1_000_000);
     FileStamp { digest: file.shared_digest(), changed_ms: changed_ms.try_into().unwrap_or(0) }
+}
+
+/// Identifies a file that is forced now. That counts as an edit, however old the file is.
+pub fn forced_stamp(file: &NodeConfig) -> FileStamp {
+    let now = UNIX_EPOCH.elapsed().unwrap_or_default();
+    FileStamp { digest: file.shared_digest(), changed_ms: now.as_millis() as u64 }
 }
 
 impl HistoryFile {

@@ -49,7 +49,7 @@ use admin::{AdminClient, AdminSocket};
 use anyhow::Context;
 use config::NodeConfig;
 use config::content_loader;
-use controlplane::{Action, AnyRegister, History};
+use controlplane::{Action, AnyRegister, History, Outcome};
 use crossbeam::channel::Receiver;
 use dpdk::{Eal, Mbuf};
 use engine::{content::Content, shard::ConnectionEnd, wire::ethernet::Mac};
@@ -265,7 +265,12 @@ fn load_tls(config: &NodeConfig, retired: &[String]) -> anyhow::Result<TlsServic
 /// Performs the equivalent of `holdfast reload` and logs the result.
 fn reload(running: &NodeConfig) {
     match AdminClient::new(&running.admin_socket).reload(false) {
-        Ok(report) if report.differs.is_empty() => info!("{}", describe(&report).trim_end()),
+        Ok(report)
+            if !matches!(report.outcome, Some(Outcome::Blocked(_)))
+                && report.differs.is_empty() =>
+        {
+            info!("{}", describe(&report).trim_end())
+        }
         Ok(report) => warn!("{}", describe(&report).trim_end()),
         // The node has logged the cause.
         Err(admin::AdminError::Refused { status: 409, .. }) => {}

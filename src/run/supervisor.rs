@@ -302,7 +302,15 @@ fn status_line(member: &MemberStatus) -> String {
         _ if cannot_take_over(member) => {
             format!("{state}: cannot reach the register; check the voters and the firewall")
         }
-        _ if member.pair_in_sync => format!("{state}, in sync"),
+        _ if member.pair_in_sync => match member.file_outcome() {
+            controlplane::Outcome::Waiting(reason) | controlplane::Outcome::Blocked(reason) => {
+                format!(
+                    "{state}, in sync; the file is not in effect: {}",
+                    reason.replace('\n', " ")
+                )
+            }
+            _ => format!("{state}, in sync"),
+        },
         (Some(reason), _) => format!("{state}: {}", reason.replace('\n', " ")),
         (None, NodeState::Primary) => format!("{state}, no backup"),
         (None, _) => state,

@@ -109,7 +109,8 @@ fn outdated_file_takes_effect_only_on_purpose() {
     lab.nodes().for_each(|node| drop(lab.run(&["kill", node])));
     lab.start_node("a", &[("LAB_LONE_START_MS", "3000")]);
     await_port(&lab, 8);
-    assert!(reload(&lab, "a", &[]).0);
+    let (succeeded, text) = reload(&lab, "a", &[]);
+    assert!(!succeeded && text.contains("reload --force"), "{text}");
     await_port(&lab, 8);
     assert!(reload(&lab, "a", &["--force", "--wait"]).0);
     await_port(&lab, 7);

@@ -102,6 +102,11 @@ pub fn reload(lab: &Lab, node: &str, arguments: &[&str]) -> (bool, String) {
     (output.status.success(), String::from_utf8(text).unwrap())
 }
 
+/// Reloads a node through its API, which does not wait for the restarts.
+fn begin_reload(lab: &Lab, node: &str) {
+    admin::AdminClient::new(&lab.file(&format!("{node}.sock"))).reload(false).unwrap();
+}
+
 /// Waits until every node runs its own file and is in sync.
 #[track_caller]
 pub fn await_change(lab: &Lab) {
@@ -357,7 +362,7 @@ fn change_that_cannot_work_leaves_the_cluster_serving() {
     lab.settle();
     // A status without the pending change would make `reload --wait` report a success.
     let incarnation = lab.node("b").details["member"]["incarnation"].clone();
-    assert!(reload(&lab, "b", &[]).0);
+    begin_reload(&lab, "b");
     wait_for("the second attempt to fail", 30, || {
         let status = lab.node("b").details;
         let member = &status["member"];
@@ -378,7 +383,8 @@ fn backup_does_not_restart_without_its_certificate() {
     lab.nodes().for_each(|node| edit(&lab, node, MORE_CONNECTIONS));
     assert!(reload(&lab, "b", &[]).0);
     std::fs::remove_dir_all(lab.file("tls-b")).unwrap();
-    assert!(reload(&lab, "a", &[]).0);
+    let (succeeded, error) = reload(&lab, "a", &[]);
+    assert!(!succeeded && error.contains("b has abandoned this change"), "{error}");
     wait_for("the backup to report the file", 10, || {
         text(&lab.node("b").details["member"]["reload"]["failure"]).contains("tls-b")
     });
@@ -395,7 +401,7 @@ fn status_check_fails_from_the_agreement_until_the_change_is_complete() {
     assert!(check());
     // The pause keeps the backup in sync, just before its restart.
     lab.signal("b", Signal::STOP);
-    assert!(reload(&lab, "a", &[]).0);
+    begin_reload(&lab, "a");
     assert!(!check());
     lab.signal("b", Signal::CONT);
     await_change(&lab);
@@ -412,7 +418,7 @@ fn drain_postpones_an_automatic_restart() {
     assert!(reload(&lab, "b", &[]).0);
     // The backup is selected while it is paused. It then drains itself, and waits for the paused primary to remove it.
     lab.signal("b", Signal::STOP);
-    assert!(reload(&lab, "a", &[]).0);
+    begin_reload(&lab, "a");
     elapse(1500);
     lab.signal("a", Signal::STOP);
     lab.signal("b", Signal::CONT);
@@ -433,7 +439,7 @@ fn node_that_is_terminated_during_its_restart_does_not_take_over() {
     let (lab, clients) = start(&[]);
     for node in ["b", "a"] {
         edit(&lab, node, MORE_CONNECTIONS);
-        assert!(reload(&lab, node, &[]).0);
+        begin_reload(&lab, node);
     }
     wait_for("the backup to restart", 20, || lab.log("b").matches("content loaded").count() == 2);
     lab.signal("b", Signal::STOP);
@@ -447,6 +453,43 @@ fn node_that_is_terminated_during_its_restart_does_not_take_over() {
         wait_for("the node to stop", 20, || lab.log("b").matches("node stopped").count() == 2);
         assert!(!lab.log("a").contains("peer b restarted"));
     }
+    verify(&lab, &clients);
+}
+
+#[test]
+fn primary_that_is_terminated_during_a_change_waits_for_its_successor() {
+    let (lab, clients) = start(&[]);
+    for node in ["b", "a"] {
+        edit(&lab, node, MORE_CONNECTIONS);
+        begin_reload(&lab, node);
+    }
+    wait_for("the backup to leave", 20, || lab.log("b").contains("node stopped"));
+
+    lab.signal("b", Signal::STOP);
+    lab.signal("a", Signal::TERM);
+    elapse(1000);
+    lab.signal("b", Signal::CONT);
+
+    wait_for("the primary to stop", 20, || lab.log("a").contains("node stopped"));
+    verify(&lab, &clients);
+}
+
+#[test]
+fn empty_pool_refuses_only_its_new_clients() {
+    let (lab, clients) = start(&[]);
+    let echoes = |port| lab.succeeds(&format!("echo x | socat -t 5 - TCP:{VIP}:{port} | grep x"));
+    let remove_backends = r"/^\[\[cluster.pool.backend/,+2d";
+    let add_checks = r#"/^\[\[cluster.pool\]\]/a check = "connect"\nbalance = "least""#;
+    let script = format!("{remove_backends}\n{add_checks}");
+
+    reload_all(&lab, &script);
+    assert_eq!([7, 1007, 1008].map(echoes), [true, false, false]);
+    restart(&lab, &["a", "b"], &script);
+    assert_eq!([7, 1007, 1008].map(echoes), [true, false, false]);
+
+    restart(&lab, &["a", "b"], "");
+    await_change(&lab);
+    assert_eq!([7, 1007, 1008].map(echoes), [true; 3]);
     verify(&lab, &clients);
 }
 

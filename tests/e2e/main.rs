@@ -38,6 +38,7 @@ mod metrics;
 mod mtu;
 mod names;
 mod networks;
+mod outcomes;
 mod page;
 mod pools;
 mod relay;

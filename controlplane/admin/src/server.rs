@@ -218,7 +218,8 @@ async fn not_found() -> Response {
     (StatusCode::NOT_FOUND, Json(ApiError::new(error))).into_response()
 }
 
-/// Returns the node's status, which `holdfast status --json` prints as `details`.
+/// Returns the node's status, which `holdfast status --json` prints as `details`. Its counts cover only the groups
+/// in which the node is the primary or a backup.
 async fn status<S: AdminSource>(State(source): State<Arc<S>>) -> Response {
     respond(move || source.status()).await
 }
@@ -298,7 +299,8 @@ async fn reload_keys<S: AdminSource>(
     respond(move || source.reload_keys(query.force)).await
 }
 
-/// Rereads the configuration. Returns `holds` (whether it is in effect), `changes` (a diff), `waits_for` (nodes that
+/// Rereads the configuration. Returns its [`outcome`](reloading.md#the-three-outcomes) so far,
+/// `holds` (whether it is in effect), `changes` (a diff), `waits_for` (nodes that
 /// have not reloaded), `differs` (nodes that loaded something else), `configuration` (its identifier in the
 /// status), and any `keys`, `applied`, `outdated` and `warnings`. Parameters: `force` (as for `holdfast reload`).
 async fn reload<S: AdminSource>(
@@ -309,7 +311,7 @@ async fn reload<S: AdminSource>(
 }
 
 /// Reports what a reload would do. Returns `keys` (each with its `key`, `effect` and `description`), `has_new_files`,
-/// `refusal` (why it would fail, or null) and `warnings`.
+/// `outcome`, `refusal` (why the file would be refused, or null) and `warnings`.
 async fn preview_reload<S: AdminSource>(State(source): State<Arc<S>>) -> Response {
     respond(move || source.preview_reload()).await
 }

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
+use controlplane::Outcome;
 use controlplane::status::{MemberStatus, Versions};
 
 /// Counters by name. Any release may add new ones.
@@ -633,6 +634,9 @@ pub struct EventRecord {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReloadReport {
+    /// Older nodes omit this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub outcome: Option<Outcome>,
     /// Whether the loaded configuration is in effect.
     pub holds: bool,
     /// A diff in which `- ` marks lines of the old configuration and `+ ` marks lines of the new one.
@@ -667,6 +671,9 @@ pub struct ReloadReport {
 /// What a reload would do.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReloadPreview {
+    /// Older nodes omit this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub outcome: Option<Outcome>,
     pub keys: Vec<KeyChange>,
     /// Why a reload would be refused.
     pub refusal: Option<String>,

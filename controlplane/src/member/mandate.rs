@@ -5,6 +5,7 @@ use contract::{MAX_PEERS, PeerIndex};
 use crate::backoff::Backoff;
 use crate::events::{Event, SpareReason};
 use crate::fields::Fields;
+use crate::fitness::Faults;
 use crate::identity::Digests;
 use crate::manifest::Manifest;
 use crate::node_state::NodeState;
@@ -61,6 +62,7 @@ pub(crate) struct Standing<'a> {
     pub in_sync: [bool; MAX_PEERS],
     pub settings: u64,
     pub register: RegisterKind,
+    pub faults: Faults,
     pub peers: &'a Peers,
 }
 
@@ -88,6 +90,7 @@ impl<R: Register> Member<R> {
             in_sync,
             settings: self.settings,
             register: self.register.kind(),
+            faults: self.fitness.own.faults,
             peers: &self.peers,
         }
     }

@@ -74,6 +74,7 @@ impl<R: Register> Member<R> {
             configuration: None,
             file: FileState::InEffect,
             reload_error: None,
+            outcome: None,
             reload: None,
             home: self.placement.home.map(|name| name.to_string()),
             standby,

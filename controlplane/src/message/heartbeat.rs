@@ -109,6 +109,10 @@ pub struct Heartbeat {
 }
 
 impl Heartbeat {
+    pub(crate) fn faults(&self) -> crate::fitness::Faults {
+        self.fields.unwrap_or_default().fitness.faults
+    }
+
     /// Returns the digests of the sender's configuration and content.
     #[must_use]
     pub fn digests(&self) -> Digests {

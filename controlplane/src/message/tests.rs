@@ -86,7 +86,7 @@ prop_compose! {
 
 prop_compose! {
     fn any_fields()(
-        (generation, is_edit, reload_failed, log_revision) in any::<(u64, bool, bool, u8)>(),
+        (generation, is_edit, reload_failed, abandoned, log_revision) in any::<(u64, bool, bool, Option<u64>, u8)>(),
         file in prop::sample::select(&[FileState::InEffect, FileState::Pending, FileState::Outdated]),
         restart in prop::sample::select(&[RestartStage::None, Yielding, Queued, Restarting, Rejoining]),
         (faults, masks) in any::<(u16, [(u32, u32); 7])>(),
@@ -100,7 +100,7 @@ prop_compose! {
             crate::fields::RoutingState { grants, forwards, announces, attracts, awaits_lease, sessions }
         });
         let version = Version { generation, is_edit };
-        Fields { version, file, reload_failed, restart, log_revision, fitness, routing, relays, proposal }
+        Fields { version, file, reload_failed, abandoned, restart, log_revision, fitness, routing, relays, proposal }
     }
 }
 

@@ -266,7 +266,7 @@ impl Peer {
     /// Returns the fitness tests that the peer failed when it was last seen. Older releases report only their LAN.
     pub fn faults(&self) -> Faults {
         let Some(beat) = self.heartbeat() else { return Faults::default() };
-        let faults = beat.fields.unwrap_or_default().fitness.faults;
+        let faults = beat.faults();
         faults.with(Test::Lan, faults.has(Test::Lan) || beat.lan == LanState::Silent)
     }
 

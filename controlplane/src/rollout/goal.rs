@@ -4,6 +4,7 @@ use contract::PeerIndex;
 
 use super::history::History;
 use super::offers::Entry;
+use crate::fitness::{Faults, Test};
 use crate::identity::Digests;
 use crate::member::Standing;
 use crate::message::Heartbeat;
@@ -38,6 +39,12 @@ impl Goal {
             Goal::Lead { .. } | Goal::RunOffer { .. } => None,
         }
     }
+}
+
+/// Returns whether a node with the faults `candidate` could complete a switchover after its restart.
+pub(super) fn is_fit_successor(candidate: Faults, primary: Faults) -> bool {
+    let would_stop_traffic = candidate.has(Test::Forwarding) && !primary.has(Test::Forwarding);
+    !would_stop_traffic && !candidate.has(Test::Register)
 }
 
 pub(super) struct Situation<'a> {
@@ -82,8 +89,13 @@ impl Situation<'_> {
             Some(Goal::Lead { successor, .. }) => Some(successor),
             _ => None,
         };
+        // A backup must not give up its copy for a switchover that cannot happen.
+        let is_ready = |beat: &Heartbeat| {
+            !beat.drained
+                && (beat.digests() == digests || is_fit_successor(beat.faults(), self.first.faults))
+        };
         let best = || {
-            let candidates = self.reachable().filter(|(_, beat)| is_able(beat) && !beat.drained);
+            let candidates = self.reachable().filter(|(_, beat)| is_able(beat) && is_ready(beat));
             candidates
                 .max_by_key(|(_, beat)| (beat.digests() == digests, beat.state.holds_nothing()))
         };

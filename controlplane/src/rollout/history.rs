@@ -4,6 +4,8 @@
 //! edited file gets the generation that it would have, and is *outdated* once the cluster has reached that generation
 //! with another configuration. Generations follow the files' change times where those increase. They therefore also
 //! order the changes that two nodes have made without each other, and a wrong clock affects only that case.
+//!
+//! A *forced* file gets a new generation even if it is already running, so that it replaces what absent nodes have.
 
 use serde::{Deserialize, Serialize};
 
@@ -14,7 +16,7 @@ use crate::fields::Version;
 pub struct FileStamp {
     /// The digest of the settings that all nodes share.
     pub digest: u64,
-    /// When the file was last changed, in milliseconds since the Unix epoch.
+    /// When the file was last changed or forced, in milliseconds since the Unix epoch.
     pub changed_ms: u64,
 }
 
@@ -30,13 +32,16 @@ pub struct History {
     /// The generation that the running configuration would get, if it has not been in effect yet.
     edit: Option<u64>,
     runs_file: bool,
+    /// Whether the file was forced, and its generation has not taken effect yet.
+    #[serde(default)]
+    is_forced: bool,
 }
 
 impl History {
     /// Returns the history of a process that an operator or a supervisor starts with `file`.
     #[must_use]
     pub fn at_start(mut self, file: FileStamp) -> History {
-        self.note_file(file, false);
+        self.note_file(file);
         self.runs_file = self.newer_source.is_none();
         self.edit = Some(self.file_generation).filter(|edit| *edit > self.generation);
         self
@@ -60,11 +65,37 @@ impl History {
         History { generation: self.file_generation, newer_source: None, runs_file: true, ..self }
     }
 
-    /// Records that the file was read. It counts as a new edit if it has changed, or with `force`.
-    pub(super) fn note_file(&mut self, file: FileStamp, force: bool) {
-        if std::mem::replace(&mut self.file_digest, file.digest) != file.digest || force {
+    /// Records that the file was read. It counts as a new edit if it has changed.
+    pub(super) fn note_file(&mut self, file: FileStamp) {
+        if std::mem::replace(&mut self.file_digest, file.digest) != file.digest {
             self.file_generation = file.changed_ms.max(self.generation.saturating_add(1));
             self.newer_source = None;
+            self.is_forced = false;
+        }
+    }
+
+    /// Makes the file newer than `generation`, and than anything that this node has run.
+    pub(super) fn force_file_after(&mut self, generation: u64) {
+        let newest = generation.max(self.generation).saturating_add(1);
+        self.file_generation = self.file_generation.max(newest);
+        self.newer_source = None;
+        self.is_forced = true;
+    }
+
+    /// Gives a running file that was forced its generation.
+    pub(super) fn commit_force(&mut self) {
+        if self.runs_file && std::mem::take(&mut self.is_forced) {
+            self.generation = self.generation.max(self.file_generation);
+            self.edit = None;
+        }
+    }
+
+    /// Records that the running configuration is about to replace the primary's. It needs a later generation then, even
+    /// if it has had an earlier one on a disk that was restored.
+    pub(super) fn succeed(&mut self, generation: u64) {
+        if generation >= self.generation {
+            self.generation = generation;
+            self.edit.get_or_insert(generation);
         }
     }
 
@@ -93,7 +124,7 @@ impl History {
     /// Records that the node runs a primary's configuration. An older release does not send its generation.
     pub(super) fn follow(&mut self, generation: Option<u64>) {
         // The age of a file on a rebuilt machine is unknown, so it must not count as a new edit.
-        if let Some(generation) = generation.filter(|_| self.is_empty()) {
+        if let Some(generation) = generation.filter(|_| self.is_empty() && !self.is_forced) {
             self.file_generation = self.file_generation.min(generation);
         }
         self.generation = generation.unwrap_or(self.generation);
@@ -113,7 +144,7 @@ impl History {
     /// has been loaded again after the start.
     pub(super) fn compare_file(&mut self, runs_file: Option<bool>, source: Option<&str>) {
         self.runs_file = runs_file.unwrap_or(self.runs_file);
-        if self.runs_file && self.edit.is_none() {
+        if self.runs_file && self.edit.is_none() && !self.is_forced {
             self.file_generation = self.generation;
         }
         let source = source.filter(|_| self.is_file_outdated());

@@ -19,9 +19,11 @@
 //! In each step, the rollout derives its goal (`goal.rs`), advances through the stages (`stage.rs`), and gives each
 //! member a [`Mandate`]. The caller executes the [`Action`]s, which need I/O.
 
+mod generations;
 mod goal;
 mod history;
 mod offers;
+mod outcome;
 mod progress;
 mod stage;
 mod status;
@@ -30,6 +32,8 @@ mod tests;
 mod turns;
 
 use std::sync::Arc;
+
+use contract::MAX_PEERS;
 
 use crate::backoff::Backoff;
 use crate::events::Event;
@@ -44,6 +48,7 @@ use goal::{Goal, Situation};
 pub use history::{FileStamp, History};
 pub use offers::Offer;
 use offers::{Entry, Offers};
+pub use outcome::Outcome;
 use progress::Conflicts;
 pub use progress::{OfferMismatch, ReloadView};
 use stage::{Facts, Stage};
@@ -110,7 +115,7 @@ pub enum Origin {
     /// The node runs another configuration than the file that it found at its start. No operator has asked for that
     /// file to take effect, so it waits even for the nodes that are down.
     Start(FileStamp),
-    /// An operator has reloaded the file. With `force`, it counts as a new edit even if it is outdated, and no longer
+    /// An operator has reloaded the file. With `force`, it counts as the newest edit on any node, and no longer
     /// waits for nodes that have left the service.
     Reload { file: FileStamp, force: bool },
     /// See [`Action::Offer`].
@@ -154,6 +159,8 @@ pub(crate) struct Rollout {
     reload_error: Option<String>,
     rejoins_until_us: u64,
     has_reported_outdated: bool,
+    /// If an operator has forced the file, the peers that have been down since then.
+    absent_since_force: Option<[bool; MAX_PEERS]>,
 }
 
 impl Rollout {
@@ -197,7 +204,7 @@ impl Rollout {
             }
         }
 
-        let (generation, waits_for_all) = match origin {
+        let mut entry = match origin {
             Origin::Peer => {
                 // The goal may have changed while the caller was loading the configuration.
                 let Some(Goal::CatchUp { peer, generation, .. }) = self.attempt.goal else {
@@ -206,28 +213,27 @@ impl Rollout {
                 self.tried_generation = generation;
                 let peer = members[0].peers()[peer].name;
                 members[0].log(now_us, Event::CatchingUp { peer });
-                (generation, false)
+                Entry::from_peer(offer, generation)
             }
             Origin::Start(file) => {
-                self.history.note_file(file, false);
-                (self.history.file_generation(), true)
+                self.history.note_file(file);
+                Entry::found_at_start(offer, &self.history)
             }
             Origin::Reload { file, force } => {
-                self.history.note_file(file, force);
+                self.history.note_file(file);
+                if force {
+                    self.force_file(now_us, file, members[0].peers());
+                }
                 self.offers.keep_only_files();
                 self.tried_generation = 0;
-
-                // An outdated file would undo a later change, so it waits even for absent nodes.
-                let is_edit = offer.config != members[0].peers().identity().config;
-                let generation = self.history.file_generation();
-                let is_outdated = is_edit && generation <= self.history.version().generation;
-                (generation, is_outdated)
+                Entry::reloaded(offer, &self.history, &members[0].standing())
             }
         };
 
-        let is_from_peer = origin == Origin::Peer;
-        let entry = Entry::new(offer, generation, is_from_peer, waits_for_all);
-        self.offers.add(now_us, entry, matches!(origin, Origin::Reload { force: true, .. }));
+        if !matches!(origin, Origin::Reload { force: true, .. }) {
+            self.offers.inherit_awaited(&mut entry);
+        }
+        self.offers.add(now_us, entry);
         for member in members.iter_mut() {
             member.wake().expedite_heartbeat(now_us);
         }
@@ -321,22 +327,6 @@ impl Rollout {
             self.set_drain(now_us, drains.then_some(DrainOwner::Rollout), &mut members[0]);
         }
         self.instruct(now_us, members);
-    }
-
-    fn update_history<R: Register>(&mut self, now_us: u64, first: &mut Member<R>) {
-        let (peers, state) = (first.peers(), first.standing().state);
-        let running = peers.identity();
-        let same = peers
-            .reachable(now_us)
-            .filter(|(_, beat)| beat.config_digest == *running.config.digest());
-        let shared = same.filter_map(|(_, beat)| beat.fields?.version.in_effect()).max();
-        self.history.settle(shared, state.holds_service());
-        let runs_file = self.offers.file().map(|file| file.offer.config == running.config);
-        self.history.compare_file(runs_file, running.source.as_ref().map(|source| source.text()));
-        let is_outdated = runs_file.is_some() && self.history.is_file_outdated();
-        if !std::mem::replace(&mut self.has_reported_outdated, is_outdated) && is_outdated {
-            first.log(now_us, Event::FileOutdated);
-        }
     }
 
     /// Makes at most one transition, and returns whether it did.
@@ -542,7 +532,9 @@ impl Rollout {
     fn tagged_fields(&self, now_us: u64, first: &Standing<'_>) -> Fields {
         let Attempt { goal, stage, .. } = self.attempt;
         let is_rejoining = goal.is_none() && now_us < self.rejoins_until_us;
+        let abandoned = self.offers.failure.as_ref().and_then(|_| self.offers.newest(first));
         Fields {
+            abandoned: abandoned.map(|entry| entry.offer.number()),
             version: self.history.version(),
             file: self.file_state(first),
             reload_failed: self.reload_error.is_some() || self.offers.failure.is_some(),

@@ -10,12 +10,13 @@ use std::collections::VecDeque;
 
 use contract::{MAX_GROUPS, MAX_PEERS, PeerIndex};
 
+use super::history::History;
 use crate::identity::{Digests, LegacyManifests, number_of};
 use crate::manifest::Manifest;
 use crate::member::Standing;
 use crate::message::Heartbeat;
 use crate::node_state::NodeState;
-use crate::peers::Peers;
+use crate::peers::{Peer, Peers};
 
 /// Number of offers to retain. The primary may adopt an offer that this node has since replaced.
 const MAX_OFFERS: usize = 4;
@@ -62,6 +63,10 @@ impl Offer {
         let is_leaving = self.needs_switchover && beat.offered.is_some();
         beat.offered == Some(self.digests()) || beat.digests() == self.digests() && !is_leaving
     }
+
+    pub(super) fn was_abandoned_by(&self, peer: &Peer) -> bool {
+        peer.heartbeat().and_then(|beat| beat.fields?.abandoned) == Some(self.number())
+    }
 }
 
 #[derive(Debug)]
@@ -71,6 +76,10 @@ pub(super) struct Entry {
     pub generation: u64,
     /// Whether the offer is a peer's newer configuration instead of this node's file.
     pub is_from_peer: bool,
+    /// Whether the offer came from a peer, and a configuration that is at least as new has since taken effect.
+    is_obsolete: bool,
+    /// Whether an operator has reloaded the file after a peer had abandoned it, and that peer has yet to try again.
+    pub is_retry: bool,
     /// Whether nodes out of service must have the offer too.
     waits_for_all: bool,
     /// The peers that were in service without this offer. A restart or a failure is not their consent to it.
@@ -81,9 +90,36 @@ pub(super) struct Entry {
 }
 
 impl Entry {
-    pub fn new(offer: Offer, generation: u64, is_from_peer: bool, waits_for_all: bool) -> Entry {
-        let (awaited, since_us, passed) = Default::default();
-        Entry { offer, generation, is_from_peer, waits_for_all, awaited, since_us, passed }
+    fn new(offer: Offer, generation: u64) -> Entry {
+        Entry {
+            offer,
+            generation,
+            is_from_peer: false,
+            is_obsolete: false,
+            is_retry: false,
+            waits_for_all: false,
+            awaited: Default::default(),
+            since_us: 0,
+            passed: Default::default(),
+        }
+    }
+
+    pub fn from_peer(offer: Offer, generation: u64) -> Entry {
+        Entry { is_from_peer: true, ..Entry::new(offer, generation) }
+    }
+
+    pub fn found_at_start(offer: Offer, history: &History) -> Entry {
+        Entry { waits_for_all: true, ..Entry::new(offer, history.file_generation()) }
+    }
+
+    pub fn reloaded(offer: Offer, history: &History, first: &Standing<'_>) -> Entry {
+        // An outdated file would undo a later change, so it waits even for absent nodes.
+        let is_edit = offer.config != first.peers.identity().config;
+        let generation = history.file_generation();
+        let waits_for_all = is_edit && generation <= history.version().generation;
+
+        let is_retry = first.peers.iter().any(|peer| offer.was_abandoned_by(peer));
+        Entry { waits_for_all, is_retry, ..Entry::new(offer, generation) }
     }
 
     pub fn is_held_by(&self, peers: &Peers, index: PeerIndex) -> bool {
@@ -138,11 +174,14 @@ pub(super) struct Offers {
 }
 
 impl Offers {
-    /// Without `force`, a repeated offer keeps waiting for the same peers.
-    pub fn add(&mut self, now_us: u64, mut entry: Entry, force: bool) {
-        entry.since_us = now_us;
-        let repeats = |file: &&Entry| !force && file.offer.digests() == entry.offer.digests();
+    /// Makes a repeated offer keep waiting for the same peers.
+    pub fn inherit_awaited(&self, entry: &mut Entry) {
+        let repeats = |file: &&Entry| file.offer.digests() == entry.offer.digests();
         entry.awaited = self.file().filter(repeats).map(|file| file.awaited).unwrap_or_default();
+    }
+
+    pub fn add(&mut self, now_us: u64, mut entry: Entry) {
+        entry.since_us = now_us;
         self.entries.retain(|known| known.offer.digests() != entry.offer.digests());
         if self.entries.len() == MAX_OFFERS {
             self.entries.pop_front();
@@ -161,6 +200,14 @@ impl Offers {
             lacking.for_each(|index| awaited[index.as_usize()] = true);
         }
         file.awaited = awaited;
+        file.is_retry &= first.peers.iter().any(|peer| file.offer.was_abandoned_by(peer));
+    }
+
+    /// Stops offering the peers' configurations that are not newer than `generation`.
+    pub fn note_generation(&mut self, generation: u64) {
+        for entry in self.entries.iter_mut().filter(|entry| entry.is_from_peer) {
+            entry.is_obsolete |= entry.generation <= generation;
+        }
     }
 
     /// Forgets the offers that came from peers.
@@ -187,7 +234,7 @@ impl Offers {
     /// Returns the offer that the group should adopt next, even if it was withdrawn.
     pub fn newest(&self, group: &Standing<'_>) -> Option<&Entry> {
         let file = self.file()?;
-        let from_peer = self.open(group).rfind(|entry| entry.is_from_peer);
+        let from_peer = self.open(group).rfind(|entry| entry.is_from_peer && !entry.is_obsolete);
         from_peer.or_else(|| self.open(group).find(|entry| std::ptr::eq(*entry, file)))
     }
 

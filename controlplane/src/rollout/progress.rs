@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use contract::{MAX_PEERS, PeerIndex};
 
+use super::Outcome;
 use super::offers::Entry;
 use crate::events::Difference;
 use crate::fields::FileState;
@@ -13,8 +14,9 @@ use crate::member::Standing;
 use crate::message::ManifestKind;
 use crate::peers::{ManifestFetch, Peers};
 
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone)]
 pub struct ReloadView {
+    pub outcome: Outcome,
     /// The number of the first group's settings; 0 until the first reload.
     pub current: u64,
     /// The nodes that have yet to read the new configuration.

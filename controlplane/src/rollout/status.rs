@@ -13,7 +13,13 @@ impl Rollout {
         let pending = self.offers.pending(first);
         let is_outdated =
             self.history.is_file_outdated() && pending.is_none_or(|entry| !entry.is_from_peer);
-        let mut view = ReloadView { current: first.settings, is_outdated, ..ReloadView::default() };
+        let mut view = ReloadView {
+            current: first.settings,
+            is_outdated,
+            outcome: self.outcome(now_us, first),
+            waits_for: Vec::new(),
+            differs: Vec::new(),
+        };
         pending
             .into_iter()
             .for_each(|ours| self.conflicts.describe(now_us, ours, first, &mut view));
@@ -63,6 +69,7 @@ impl Rollout {
         });
 
         status.configuration = Some(format_number(group.peers.identity().digests()));
+        status.outcome = Some(view.outcome);
         status.file = self.file_state(first);
         status.reload_error = self.reload_error.clone().or_else(|| self.offers.failure.clone());
         status.drained = self.drain.is_some();

@@ -1,5 +1,7 @@
 //! Tests in which the nodes reload their files one after the other. The simulator covers restarts and groups.
 
+mod outcomes;
+
 use contract::{PeerIndex, Report, Role, Transfer};
 
 use super::*;

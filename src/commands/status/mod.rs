@@ -19,6 +19,7 @@ use std::{
 };
 
 use admin::{AdminClient, AdminError, Status};
+use controlplane::{MemberStatus, Outcome};
 
 use crate::{
     cli::StatusArgs,
@@ -41,18 +42,9 @@ pub fn status(args: &StatusArgs) -> anyhow::Result<ExitCode> {
     };
     let Some(seconds) = args.watch else {
         print(&output()?)?;
-        let unprotected = previous.filter(|status| args.check && !status.member.is_protected());
-        let Some(Status { member, .. }) = unprotected else { return Ok(ExitCode::SUCCESS) };
-        let reason = member.takeover_obstacle.unwrap_or_else(|| match member.reason {
-            _ if member.announcers.as_ref().is_some_and(Vec::is_empty) => {
-                "no node announces the VIPs; run `holdfast doctor`".into()
-            }
-            Some(reason) if member.peers.len() > 1 || member.in_sync.len() > 2 => {
-                format!("this node is not in sync: {reason}")
-            }
-            _ => "no backup is in sync".into(),
-        });
-        eprintln!("holdfast: the connections are not protected: {reason}");
+        let problem = previous.filter(|_| args.check).and_then(|status| check(status.member));
+        let Some(problem) = problem else { return Ok(ExitCode::SUCCESS) };
+        eprintln!("holdfast: {problem}");
         return Ok(ExitCode::from(PROBLEM));
     };
     let pause = Duration::try_from_secs_f64(seconds.max(0.1)).map_err(|_| {
@@ -66,6 +58,26 @@ pub fn status(args: &StatusArgs) -> anyhow::Result<ExitCode> {
         print(&text)?;
         thread::sleep(pause);
     }
+}
+
+/// Returns why `--check` fails. It covers the file too, because a restart cannot fail for a change
+/// that is blocked without leaving the connections unprotected.
+fn check(member: MemberStatus) -> Option<String> {
+    if member.is_protected() {
+        let Outcome::Blocked(reason) = member.outcome? else { return None };
+        return Some(format!("this node's file is not in effect: {reason}"));
+    }
+
+    let reason = member.takeover_obstacle.unwrap_or_else(|| match member.reason {
+        _ if member.announcers.as_ref().is_some_and(Vec::is_empty) => {
+            "no node announces the VIPs; run `holdfast doctor`".into()
+        }
+        Some(reason) if member.peers.len() > 1 || member.in_sync.len() > 2 => {
+            format!("this node is not in sync: {reason}")
+        }
+        _ => "no backup is in sync".into(),
+    });
+    Some(format!("the connections are not protected: {reason}"))
 }
 
 /// Fetches and formats the node's status. Rates are computed from `previous`, which is then updated.

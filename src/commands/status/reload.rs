@@ -1,17 +1,10 @@
 //! The status lines on pending changes, files that differ, and reloads that have failed.
 
-use controlplane::{MemberStatus, fields::FileState, status::ReloadStatus};
+use controlplane::{MemberStatus, Outcome, fields::FileState};
 
 pub fn lines(member: &MemberStatus) -> Vec<String> {
-    let mut lines =
-        Vec::from_iter(member.reload.as_ref().map(|reload| pending_reload(reload, member.file)));
-    let is_awaited =
-        |name| member.reload.as_ref().is_some_and(|reload| reload.waits_for.contains(name));
-    if member.file == FileState::Pending
-        && member.peers.iter().any(|peer| is_awaited(&peer.name) && !peer.is_reachable())
-    {
-        lines.push("to stop waiting for a node that is down, run `holdfast reload --force`".into());
-    }
+    let mut lines = Vec::from_iter(own_file(member));
+
     let withdrawn = member.reload.as_ref().and_then(|reload| reload.failure.as_ref());
     if let Some(error) = member.reload_error.as_ref().filter(|error| withdrawn != Some(error)) {
         lines.push(format!(
@@ -37,25 +30,27 @@ pub fn lines(member: &MemberStatus) -> Vec<String> {
     lines
 }
 
-fn pending_reload(reload: &ReloadStatus, file: FileState) -> String {
-    let ReloadStatus { waits_for, differs_from, failure, keys, .. } = reload;
-    let (waits, differs) = (waits_for.join(" and "), differs_from.join(" and "));
-    let state = match (failure, waits_for.is_empty(), differs_from.is_empty()) {
-        (Some(failure), ..) => format!("FAILED: {}", failure.replace("\n ", "")),
-        (_, false, _) if file == FileState::Outdated => {
-            "THIS NODE'S FILE IS OUTDATED and is ignored: update it, then run `holdfast reload`"
-                .into()
+fn own_file(member: &MemberStatus) -> Option<String> {
+    let reload = member.reload.clone().unwrap_or_default();
+    let state = match member.file_outcome() {
+        Outcome::InEffect | Outcome::Applying if member.reload.is_none() => return None,
+        Outcome::InEffect | Outcome::Applying => "about to take effect".into(),
+        Outcome::Waiting(reason) | Outcome::Blocked(reason)
+            if member.file == FileState::Outdated =>
+        {
+            format!("THIS NODE'S FILE IS OUTDATED and is ignored: {reason}")
         }
-        (_, _, false) => format!(
-            "{differs} loaded a different configuration: run `holdfast reload` to see the difference"
+        Outcome::Waiting(_) if !reload.differs_from.is_empty() => format!(
+            "{} loaded a different configuration: run `holdfast reload` to see the difference",
+            reload.differs_from.join(" and ")
         ),
-        (_, false, true) => format!(
-            "waiting for {waits} to load the same configuration: run `holdfast reload` there, or correct this file"
-        ),
-        (_, true, true) => {
-            "about to take effect, provided that a peer is running and not drained".into()
-        }
+        Outcome::Waiting(reason) => reason,
+        Outcome::Blocked(reason) => format!("BLOCKED: {reason}"),
     };
+    Some(with_keys(state.replace("\n ", ""), &reload.keys))
+}
+
+fn with_keys(state: String, keys: &[String]) -> String {
     match keys.split_at(keys.len().min(3)) {
         ([], _) => state,
         (shown, []) => format!("{state} (the file differs in {})", shown.join(", ")),

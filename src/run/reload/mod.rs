@@ -204,7 +204,7 @@ impl ConfigStore {
         }
 
         self.store_history(node)?;
-        let has_changes = report.as_ref().is_some_and(|report| !report.changes.is_empty());
+        let has_changes = report.as_ref().is_some_and(|report| force || !report.changes.is_empty());
         if self.history.has_failed() && has_changes {
             parts.failed.push(format!(
                 "cannot write {}, so an outdated file could undo this change after a power cut; \
@@ -252,7 +252,9 @@ impl ConfigStore {
     ) -> Result<ReloadReport, RequestError> {
         let file = self.read(&mut parts.warnings)?;
         self.log.upgrade().into_iter().for_each(|log| log.change_level(&file.log, parts));
-        let origin = Origin::Reload { file: history::stamp(&file, &self.path), force };
+        let stamp =
+            if force { history::forced_stamp(&file) } else { history::stamp(&file, &self.path) };
+        let origin = Origin::Reload { file: stamp, force };
         let proposal = self.propose(file, current, node, &mut parts.warnings)?;
         if let Some(refusal) = proposal.offer.refusal {
             return Err(RequestError::Conflict(refusal));
@@ -266,10 +268,7 @@ impl ConfigStore {
         let (number, needs_switchover) = (offer.number(), offer.needs_switchover);
         (newest.file, newest.failure) = (proposal.config.clone(), None);
         self.offer(proposal, current, node, origin)?;
-        let report = match changes.is_empty() {
-            true => ReloadReport { holds: true, ..ReloadReport::default() },
-            false => wait(node, number, needs_switchover)?,
-        };
+        let report = wait(node, (!changes.is_empty()).then_some(number), needs_switchover)?;
         self.sweep_later();
         Ok(ReloadReport {
             changes,
@@ -290,9 +289,16 @@ impl ConfigStore {
         warnings: &mut Vec<String>,
     ) -> Result<ReloadPreview, RequestError> {
         let current = self.get(node.progress(0)?.0.current);
-        let proposal = self.propose(self.read(warnings)?, &current, node, warnings)?;
+        let file = self.read(warnings)?;
+        let stamp = history::stamp(&file, &self.path);
+        let proposal = self.propose(file, &current, node, warnings)?;
         TlsServices::load(&proposal.config, warnings).map_err(RequestError::Conflict)?;
+
+        let offer = proposal.offer.clone();
+        let outcome =
+            node.control(move |control, now_us| control.node.preview_reload(now_us, offer, stamp))?;
         Ok(ReloadPreview {
+            outcome: Some(outcome),
             keys: key_changes(&proposal.changes),
             refusal: proposal.offer.refusal,
             has_new_files: !Arc::ptr_eq(&proposal.content, &current.content),

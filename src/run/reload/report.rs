@@ -7,13 +7,15 @@ use std::{
 
 use admin::{KeyChange, ReloadMismatch, ReloadReport, RequestError};
 use config::changes::{Change, Effect};
-use controlplane::{OfferMismatch, manifest::difference};
+use controlplane::{OfferMismatch, Outcome, manifest::difference};
 use serde::{Deserialize, Serialize};
 
 use crate::{commands::reload::describe, output::warnings, run::api::Sources};
 
 /// Time to wait for a reload's outcome. Agreement takes a few heartbeats, and fetching a diff slightly longer.
 const OUTCOME_TIMEOUT: Duration = Duration::from_secs(3);
+/// The shards may wait for up to ten seconds for the first checks of new backends.
+const SHARDS_TIMEOUT: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The parts of a reload are independent, so that a bad edit does not keep a certificate from being renewed.
@@ -66,20 +68,29 @@ pub fn refusal(changes: &[Change]) -> String {
     format!("cannot change these keys by a reload; undo them or restart:{lines}")
 }
 
-/// Waits until the offer is in effect, or until it is clear what it is waiting for. A switchover is not awaited,
-/// because this node is going to restart.
+/// Waits briefly for the outcome. A switchover is not awaited, because this node is going to restart.
+/// `number` identifies the offer, unless the node already runs it.
 pub fn wait(
     node: &Sources,
-    number: u64,
+    number: Option<u64>,
     needs_switchover: bool,
 ) -> Result<ReloadReport, RequestError> {
-    let deadline = Instant::now() + OUTCOME_TIMEOUT;
+    let began = Instant::now();
     loop {
-        let (view, is_applied) = node.progress(number)?;
-        let complete = view.differs.iter().all(|differing| differing.complete);
-        let disagree = !view.waits_for.is_empty() || !view.differs.is_empty();
-        if is_applied || (disagree || needs_switchover) && complete || Instant::now() > deadline {
+        let (view, shards_use_it) = node.progress(number.unwrap_or(0))?;
+        let is_applied = view.outcome == Outcome::InEffect && (shards_use_it || number.is_none());
+        let has_diffs = view.differs.iter().all(|differing| differing.complete);
+
+        let (outcome, is_final, timeout) = match view.outcome {
+            Outcome::InEffect if !is_applied => (Outcome::Applying, false, SHARDS_TIMEOUT),
+            Outcome::Applying => {
+                (Outcome::Applying, needs_switchover || number.is_none(), OUTCOME_TIMEOUT)
+            }
+            outcome => (outcome, has_diffs, OUTCOME_TIMEOUT),
+        };
+        if is_final || began.elapsed() > timeout {
             return Ok(ReloadReport {
+                outcome: Some(outcome),
                 holds: is_applied,
                 waits_for: view.waits_for.iter().map(ToString::to_string).collect(),
                 differs: view.differs.iter().map(mismatch).collect(),
