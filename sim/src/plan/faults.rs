@@ -72,6 +72,10 @@ pub enum Fault {
     Resize { node: usize, sizing: u8, restarts: bool },
     /// A certificate hook reloads a node whose file has not changed.
     Renew { node: usize },
+    /// An operator restores a node's first file, and reloads it with `--force`.
+    RollBack { node: usize },
+    /// The change times of a node's files are wrong from now on.
+    WallClockAhead { node: usize, by_ms: u64 },
     /// A node is killed at once, unless it is indispensable.
     Stop { node: usize },
     /// All nodes are killed, and start again at different times.
@@ -138,6 +142,8 @@ impl Fault {
             Fault::Resize { .. } => "planned restart",
             Fault::Renew { .. } => "reload without a change",
             Fault::Stop { .. } => "kill before an edit",
+            Fault::RollBack { .. } => "forced rollback",
+            Fault::WallClockAhead { .. } => "wrong wall clock",
             Fault::PowerCut => "power cut",
             Fault::Cut { line: (Station::Link(_), _), .. } => "link cut one way",
             Fault::Cut { line: (Station::SecondLink(_), _), .. } => "second link cut one way",

@@ -14,6 +14,7 @@ use crate::time::{MS, US};
 pub(super) struct Changes {
     pub history: History,
     file_changed_ms: u64,
+    pub wall_clock_ahead_ms: u64,
     /// The revision with which the node last served or was a backup when it stored its history.
     stored_revision: u8,
     loaded: Option<Machine>,
@@ -28,15 +29,23 @@ impl World {
         FileStamp { digest, changed_ms: self.nodes[index].changes.file_changed_ms }
     }
 
-    /// Replaces a node's file, and reloads or restarts the node.
-    pub(super) fn edit_file(&mut self, index: usize, file: Machine, restarts: bool) {
+    pub(super) fn wall_clock_ms(&self, index: usize) -> u64 {
+        self.now_ns / MS + self.nodes[index].changes.wall_clock_ahead_ms
+    }
+
+    pub(super) fn replace_file(&mut self, index: usize, file: Machine) {
         if file.source() != self.plan.machines[index].source() {
-            self.nodes[index].changes.file_changed_ms = self.now_ns / MS;
+            self.nodes[index].changes.file_changed_ms = self.wall_clock_ms(index);
             self.may_go_back |=
                 self.plan.machines.iter().any(|other| other.revision > file.revision);
             self.conversions_left += self.plan.groups().len();
         }
         self.plan.machines[index] = file;
+    }
+
+    /// Replaces a node's file, and reloads or restarts the node.
+    pub(super) fn edit_file(&mut self, index: usize, file: Machine, restarts: bool) {
+        self.replace_file(index, file);
         let origin = Origin::Reload { file: self.file_stamp(index), force: false };
         let node = &mut self.nodes[index];
         match &mut node.process {
@@ -115,6 +124,8 @@ impl World {
 
     /// Completes a write of the history, and checks that the node does not go back to an earlier revision by itself.
     pub(super) fn check_history(&mut self, index: usize) -> CheckResult {
+        self.poll_rollback();
+
         let node = &mut self.nodes[index];
         let Some(process) = node.process.as_ref().filter(|process| process.sizing.is_some()) else {
             node.changes.history = node

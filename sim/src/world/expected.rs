@@ -25,6 +25,7 @@ const EFFECTS: &[(&str, &[&str])] = &[
     (
         "changes",
         &[
+            "a forced rollback took effect",
             "a node followed the primary",
             "a switchover converted the state",
             "a voter lost its disk",

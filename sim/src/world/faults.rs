@@ -152,6 +152,10 @@ impl World {
                 self.edit_file(node, file, restarts);
             }
             Fault::Renew { node } => self.edit_file(node, self.plan.machines[node].clone(), false),
+            Fault::RollBack { node } => self.roll_back(node),
+            Fault::WallClockAhead { node, by_ms } => {
+                self.nodes[node].changes.wall_clock_ahead_ms = by_ms
+            }
             Fault::Stop { node } if !self.must_defer_crash(node) => self.kill_node(node),
             Fault::Stop { .. } => {}
             Fault::PowerCut => {

@@ -69,6 +69,7 @@ impl FaultRecord {
             Fault::LimitNic { node, link: false, for_ns, .. }
             | Fault::CutNetwork { node, for_ns, .. } => (nic(Station::Lan(node)), for_ns),
             Fault::Reload { revision, .. } => (vec![Impact::Reload { revision }], 1),
+            Fault::RollBack { .. } => (vec![Impact::Reload { revision: 0 }], 1),
             Fault::Switchover | Fault::Resize { .. } => (vec![Impact::Disturbance], 1),
             Fault::Slow { for_ns, .. }
             | Fault::Misconfig { for_ns, .. }

@@ -42,6 +42,7 @@ impl World {
                 .leftover(&node_summaries)
                 .or_else(difference)
                 .or_else(|| self.unfinished_change())
+                .or_else(|| self.undone_rollback())
                 .or_else(|| self.unfinished_transition())
             {
                 None => {

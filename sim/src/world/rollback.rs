@@ -1,0 +1,82 @@
+//! Runs `holdfast reload --force` with a node's first file, and checks that the rollback lasts.
+
+use controlplane::{FileStamp, History, Origin, Outcome};
+
+use super::World;
+use crate::node::Reply;
+use crate::time::MS;
+
+const POLL_INTERVAL_NS: u64 = 20 * MS;
+
+/// The command that waits for a forced file to take effect.
+pub(super) struct Rollback {
+    node: usize,
+    /// The node's count of starts, which identifies the process that got the command.
+    starts: u64,
+    due_ns: u64,
+    /// The history, if the file is in effect.
+    reply: Option<Reply<Option<History>>>,
+    has_succeeded: bool,
+}
+
+impl World {
+    pub(super) fn roll_back(&mut self, index: usize) {
+        self.may_go_back = true;
+        self.replace_file(index, self.originals[index].clone());
+        let file = FileStamp { changed_ms: self.wall_clock_ms(index), ..self.file_stamp(index) };
+
+        let node = &mut self.nodes[index];
+        let Some(process) = &mut node.process else { return };
+        process.offer(&self.plan.machines[index], None, Origin::Reload { file, force: true });
+        self.rollback = Some(Rollback {
+            node: index,
+            starts: node.starts,
+            due_ns: self.now_ns,
+            reply: None,
+            has_succeeded: false,
+        });
+    }
+
+    pub(super) fn poll_rollback(&mut self) {
+        let Some(rollback) = self.rollback.as_mut().filter(|rollback| !rollback.has_succeeded)
+        else {
+            return;
+        };
+        let node = &mut self.nodes[rollback.node];
+        let Some(process) = node.process.as_ref().filter(|_| node.starts == rollback.starts) else {
+            return;
+        };
+
+        match rollback.reply.as_ref().map(|reply| reply.take()) {
+            // The daemon stores the history before the command returns.
+            Some(Some(Some(history))) => {
+                node.changes.history = history;
+                rollback.has_succeeded = true;
+                self.coverage.count("changes", "a forced rollback took effect");
+            }
+            Some(Some(None)) => rollback.reply = None,
+            None if self.now_ns >= rollback.due_ns => {
+                rollback.due_ns = self.now_ns + POLL_INTERVAL_NS;
+                rollback.reply = Some(process.request(|node, now_us| {
+                    let outcome = node.reload_view(now_us).outcome;
+                    (outcome == Outcome::InEffect).then(|| node.history().clone())
+                }));
+            }
+            _ => {}
+        }
+    }
+
+    /// Describes a node that runs the bad change, although all nodes are back after a successful rollback.
+    pub(super) fn undone_rollback(&self) -> Option<String> {
+        let rollback = self.rollback.as_ref().filter(|rollback| rollback.has_succeeded)?;
+
+        // Only the process that got the command can order the changes without the clocks.
+        let is_ordered = self.nodes[rollback.node].starts == rollback.starts
+            || self.nodes.iter().all(|node| node.changes.wall_clock_ahead_ms == 0);
+        let is_due = is_ordered && self.processes().count() == self.nodes.len();
+
+        let (index, _) =
+            self.processes().find(|(_, process)| is_due && process.running(0).revision != 0)?;
+        Some(format!("node {index} has undone a forced rollback"))
+    }
+}
