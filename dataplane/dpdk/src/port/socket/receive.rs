@@ -229,7 +229,8 @@ impl Receiver {
         }
         let mut frame = frame?;
         if self.rx_checksum {
-            let good = vnet.flags & VnetHeader::DATA_VALID != 0 || has(libc::TP_STATUS_CSUM_VALID);
+            // Before Linux 6.1, `TP_STATUS_CSUM_VALID` also covers sums that a NIC has computed but nobody has verified.
+            let good = vnet.flags & VnetHeader::DATA_VALID != 0;
             let partial = vnet.flags & VnetHeader::NEEDS_CHECKSUM != 0;
             frame.set_rx_metadata(good, partial, (vnet.gso_type != 0).then_some(vnet.gso_size));
         }
