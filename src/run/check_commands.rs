@@ -1,6 +1,6 @@
 //! Runs the programs of `check = "command"`, with the arguments and variables of HAProxy's `external-check`.
-//!
-//! `setpriv` drops the privileges. Doing that here would need a `fork`, which write-protects all memory of the poll loops.
+
+mod account;
 
 use std::io::{PipeReader, Read};
 use std::os::unix::process::CommandExt;
@@ -12,12 +12,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use config::{Node, NodeConfig};
 use crossbeam::channel::{Receiver, Sender, after, bounded, never, select};
-use nix::unistd::User;
 use rustix::fs::{Mode, fchmod};
-use rustix::process::{Pid, Signal, geteuid, kill_process_group, setpriority_process};
+use rustix::process::{Pid, Signal, kill_process_group, setpriority_process};
 use worker::checks::{CheckKind, CommandJob, Excerpt, Fault, PoolCheck};
 
 use super::command::POLL_INTERVAL;
+use account::Account;
 
 /// Each pool may run one program even beyond this limit, so that the hanging checks of others cannot stop its own.
 const MAX_RUNNING: usize = 32;
@@ -44,24 +44,11 @@ impl Programs {
         Some(self.directory.join(program))
     }
 
-    /// Returns a command that runs its arguments without privileges.
+    /// Returns a command that runs its arguments without privileges. This changes the calling thread's groups.
     fn unprivileged(&self) -> anyhow::Result<Command> {
-        let user =
-            User::from_name(&self.user)?.filter(|user| !user.uid.is_root()).with_context(|| {
-                format!(
-                    "invalid node.check_run_as {:?}: expected an existing user other than root",
-                    self.user
-                )
-            })?;
         // DPDK's descriptors would give the program access to the NICs.
         close_fds::set_fds_cloexec_threadsafe(3, &[]);
-        let mut command = Command::new("/usr/bin/setpriv");
-        if geteuid().is_root() {
-            command
-                .args([format!("--reuid={}", user.uid), format!("--regid={}", user.gid)])
-                .arg("--init-groups");
-        }
-        command.args(["--no-new-privs", "--inh-caps=-all", "--pdeathsig=KILL", "--"]);
+        let mut command = Account::named(&self.user)?.command()?;
         command.env_clear().env("PATH", PATH).stdin(Stdio::null()).process_group(0);
         Ok(command)
     }
@@ -92,6 +79,14 @@ impl Programs {
 
 /// Verifies that this machine can run the program of each check.
 pub fn verify(config: &NodeConfig) -> anyhow::Result<()> {
+    // The caller's thread must keep its groups.
+    thread::scope(|scope| {
+        let verifier = thread::Builder::new().spawn_scoped(scope, || verify_programs(config))?;
+        verifier.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    })
+}
+
+fn verify_programs(config: &NodeConfig) -> anyhow::Result<()> {
     let programs = Programs::of(&config.node)?;
     for check in &config.cluster.checks {
         let Some(path) = programs.path(check) else { continue };
@@ -99,8 +94,9 @@ pub fn verify(config: &NodeConfig) -> anyhow::Result<()> {
             format!("cannot run {}, the check_command of pool {}", path.display(), check.name);
         ensure!(path.is_file(), "{problem}: there is no such file; install it on every node");
         let test = programs.unprivileged()?.args(["test", "-x"]).arg(&path).output();
-        let test =
-            test.with_context(|| format!("{problem}: setpriv from util-linux is required"))?;
+        let test = test.with_context(|| {
+            format!("{problem}: setpriv and unshare from util-linux are required")
+        })?;
         let cause = Excerpt::new(&test.stderr);
         ensure!(
             test.stderr.is_empty(),

@@ -35,6 +35,19 @@ fn command_runs_without_privileges_and_decides_the_health() {
         "the first result should precede the start"
     );
     await_backends_with(&lab, "down: exit code 3: nobody x 10.77.0.20 8008 0 1 2 3  ");
+
+    // Any lookup of a user or a group would now hang.
+    let node = lab.pid("a").unwrap();
+    lab.sh(&format!(
+        "choom -n 500 -p {node}; mkfifo stuck
+        for file in passwd group; do nsenter -m -t {node} mount --bind $PWD/stuck /etc/$file; done"
+    ));
+    install(
+        &lab,
+        "echo $(cat /proc/self/oom_score_adj; grep -E '^(Gid|Groups)' /proc/self/status); exit 4",
+    );
+    await_backends_with(&lab, "exit code 4: 0 Gid: 65534 65534 65534 65534 Groups: 65534  ");
+
     install(&lab, "sleep 0.4; head -c 200000 /dev/zero");
     wait_for("a client to be served", 20, || {
         lab.succeeds("echo x | socat -t 2 - TCP:$VIP:1000 | grep -q x")
