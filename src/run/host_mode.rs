@@ -72,6 +72,9 @@ pub fn attach(config: &NodeConfig, host: &Host) -> anyhow::Result<(Attachment, S
     let tag = u64::from_le_bytes(*random_bytes()?);
     let probe_tag = (host.path_probe && host::PathProber::is_supported(port)).then_some(tag);
     let attachment = Attachment::new(&Plan { probe_tag, ..plan(config, host) }, "host-agent")?;
+    for warning in attachment.warnings() {
+        tracing::warn!("{warning}");
+    }
     let lease = host::LeaseClient::new(peers(host), config.member().detection_timeout_us);
     let plane = HostPlane::new(heartbeats, port, attachment.requests()?, lease);
     Ok((attachment, Sockets { plane, tunnels }))

@@ -120,6 +120,10 @@ impl Agent {
     fn serve(mut self) -> anyhow::Result<()> {
         // Running `nft` can take seconds on a host with many rules.
         thread::Builder::new().name("hf-forwarding".into()).spawn(forwarding::watch()?)?;
+        let plan = self.plan.clone();
+        thread::Builder::new()
+            .name("hf-nat".into())
+            .spawn(move || crate::masquerading::watch(&plan))?;
         let mut reported = None;
         loop {
             let now = Instant::now();
@@ -232,7 +236,8 @@ impl Agent {
             vips.chain(plan.internal.iter().map(|own| (*own, Routes::Exported)))
         {
             // A local client needs a source address that the peer's host can reach after a failover.
-            let source = self.interface_of(address).and_then(|on| on.source_for(address));
+            let source =
+                self.interface_of(address).and(self.topology.client_source(address, plan.address));
             for &table in &self.tables()[..routes as usize] {
                 netlink::add_route(table, device, address, source)
                     .with_context(|| format!("cannot route {address} to {}", plan.device))?;

@@ -18,6 +18,7 @@ use anyhow::Context;
 use nix::sched::{CloneFlags, setns, unshare};
 
 use crate::forwarding::{self, Setting};
+use crate::ruleset::optional::Feature;
 use crate::{Blackhole, Plan, Status, netlink};
 
 const OWN_NAMESPACE: &str = "/proc/thread-self/ns/net";
@@ -34,6 +35,7 @@ pub struct Attachment {
     device: u32,
     stream: UnixStream,
     agent: Child,
+    warnings: Vec<String>,
     /// Absent once the agent is expected to exit.
     in_use: Option<Arc<()>>,
 }
@@ -46,7 +48,8 @@ impl Attachment {
     pub fn new(plan: &Plan, subcommand: &str) -> anyhow::Result<Attachment> {
         let registration = forwarding::register(plan)?;
         let attach = || {
-            let namespace = create_device(plan).with_context(|| {
+            let mut warnings = Vec::new();
+            let namespace = create_device(plan, &mut warnings).with_context(|| {
                 format!(
                     "cannot create the device {}; host mode needs CAP_NET_ADMIN and \
                  CAP_SYS_ADMIN, and IPv6 if a VIP uses it",
@@ -55,6 +58,13 @@ impl Attachment {
             })?;
             plan.vips.iter().copied().for_each(Blackhole::delete);
             forwarding::update(true)?;
+
+            // Probes that the table does not capture would reach the network.
+            let refused = forwarding::recorded().refused;
+            let probe_tag = plan.probe_tag.filter(|_| !refused.contains_key(&Feature::Probes));
+            let plan = &Plan { probe_tag, ..plan.clone() };
+            warnings.extend(refused.into_values());
+
             let (stream, theirs) = UnixStream::pair()?;
             let mut command = Command::new("/proc/self/exe");
             command.arg0("holdfast").args([subcommand, &serde_json::to_string(plan)?]);
@@ -66,6 +76,7 @@ impl Attachment {
                 device: nix::net::if_::if_nametoindex(&*plan.device)?,
                 stream,
                 agent: command.spawn().context("cannot start the host agent")?,
+                warnings,
                 in_use: Some(Arc::default()),
             })
         };
@@ -75,6 +86,12 @@ impl Attachment {
     #[must_use]
     pub fn plan(&self) -> &Plan {
         &self.plan
+    }
+
+    /// Describes the optional features that the host has refused.
+    #[must_use]
+    pub fn warnings(&self) -> &[String] {
+        &self.warnings
     }
 
     /// Returns the interface index of the host's end of the device.
@@ -140,7 +157,7 @@ fn within<T>(namespace: &File, work: impl FnOnce() -> T) -> io::Result<T> {
 }
 
 /// Creates the device, and returns the namespace of the node's end.
-fn create_device(plan: &Plan) -> anyhow::Result<File> {
+fn create_device(plan: &Plan, warnings: &mut Vec<String>) -> anyhow::Result<File> {
     let name = &*plan.device;
     let namespace = within(&File::open(OWN_NAMESPACE)?, || {
         unshare(CloneFlags::CLONE_NEWNET)?;
@@ -149,21 +166,28 @@ fn create_device(plan: &Plan) -> anyhow::Result<File> {
     // The kernel removes the previous incarnation's device asynchronously.
     netlink::delete_link(name)?;
     netlink::add_veth(plan, namespace.as_fd())?;
+
+    // A container may have a read-only /proc/sys. The node can serve there if forwarding is enabled already.
+    let mut tune = |setting: Setting, value| {
+        if let Err(error) = setting.set(value) {
+            warnings.push(format!("{error:#}; the node's device keeps the host's default"));
+        }
+    };
     within(&namespace, || {
         let _no_ipv6 = Setting::ipv6(name, "disable_ipv6").set(1);
         // A new namespace inherits this from the host.
-        Setting::ipv4(name, "forwarding").set(0)?;
+        tune(Setting::ipv4(name, "forwarding"), 0);
         anyhow::Ok(netlink::set_up(name)?)
     })??;
     // After a switchover, the node sends its clients' late segments back through the host.
-    Setting::ipv4(name, "rp_filter").set(2)?;
-    Setting::ipv4(name, "accept_local").set(1)?;
+    tune(Setting::ipv4(name, "rp_filter"), 2);
+    tune(Setting::ipv4(name, "accept_local"), 1);
     if plan.vips.iter().any(|vip| vip.is_ipv6()) {
         // Without a link-local address and a router's multicast groups, the kernel sends nothing of its own.
         for (key, value) in
             [("addr_gen_mode", 1), ("accept_ra", 0), ("forwarding", 0), ("disable_ipv6", 0)]
         {
-            Setting::ipv6(name, key).set(value)?;
+            tune(Setting::ipv6(name, key), value);
         }
     } else {
         let _no_ipv6 = Setting::ipv6(name, "disable_ipv6").set(1);

@@ -12,6 +12,8 @@ use serde::{Deserialize, Serialize};
 use crate::netlink::tc;
 use crate::{Plan, Topology, forwarding};
 
+pub use tc::PRIORITY;
+
 /// What has been added to the host's interfaces.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Filters {

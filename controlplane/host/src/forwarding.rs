@@ -9,7 +9,7 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::net::IpAddr;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -20,6 +20,8 @@ use rustix::net::{
 use serde::{Deserialize, Serialize};
 
 use crate::filters::Filters;
+use crate::masquerading::Masqueraded;
+use crate::ruleset::optional::{self, Refused};
 use crate::{Plan, Topology, netlink, ruleset};
 
 const DIRECTORY: &str = "/run/holdfast-host";
@@ -37,6 +39,8 @@ pub struct Changes {
     pub ipv6: bool,
     /// The indices of the interfaces from which IPv6 is forwarded on later kernels.
     pub forced_ipv6: BTreeSet<u32>,
+    pub masqueraded: Vec<Masqueraded>,
+    pub refused: Refused,
     ruleset: String,
     /// The table as nft printed it after it was loaded.
     listing: Option<String>,
@@ -82,11 +86,7 @@ impl Files {
             fs::DirBuilder::new().recursive(true).mode(0o700).create(DIRECTORY)?;
             let lock = File::open(DIRECTORY)?;
             lock.lock()?;
-            let namespace = fs::metadata("/proc/thread-self/ns/net")?.ino();
-            io::Result::Ok(Files {
-                directory: format!("{DIRECTORY}/{namespace}").into(),
-                _lock: lock,
-            })
+            io::Result::Ok(Files { directory: directory()?, _lock: lock })
         };
         open().with_context(|| format!("cannot lock {DIRECTORY}; host mode must run as root"))
     }
@@ -108,15 +108,25 @@ impl Files {
         Ok(plans)
     }
 
-    fn load(&self) -> Changes {
-        let bytes = fs::read(self.directory.join("changes")).unwrap_or_default();
-        serde_json::from_slice(&bytes).unwrap_or_default()
-    }
-
     fn store(&self, changes: &Changes) -> io::Result<()> {
         fs::write(self.directory.join("new"), serde_json::to_vec(changes)?)?;
         fs::rename(self.directory.join("new"), self.directory.join("changes"))
     }
+}
+
+fn directory() -> io::Result<PathBuf> {
+    let namespace = fs::metadata("/proc/thread-self/ns/net")?.ino();
+    Ok(format!("{DIRECTORY}/{namespace}").into())
+}
+
+fn load(directory: &Path) -> Changes {
+    let bytes = fs::read(directory.join("changes")).unwrap_or_default();
+    serde_json::from_slice(&bytes).unwrap_or_default()
+}
+
+/// Returns the record without waiting for the lock.
+pub fn recorded() -> Changes {
+    directory().map(|directory| load(&directory)).unwrap_or_default()
 }
 
 /// Registers a node for as long as the returned file is open.
@@ -152,13 +162,29 @@ pub fn change_filters(
     change: impl FnOnce(&mut Filters) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     let files = Files::lock()?;
-    let old = files.load();
+    let old = load(&files.directory);
     let mut new = old.clone();
     let result = change(&mut new.filters);
     if new != old {
         files.store(&new)?;
     }
     result
+}
+
+/// Records the masqueraded networks for a node's VIPs, and updates the table if they have changed.
+pub fn set_masqueraded(plan: &Plan, found: Vec<Masqueraded>) -> anyhow::Result<()> {
+    let is_own = |network: &Masqueraded| plan.vips.contains(&network.vip);
+    if recorded().masqueraded.iter().filter(|network| is_own(network)).eq(&found) {
+        return Ok(());
+    }
+
+    let files = Files::lock()?;
+    let mut changes = load(&files.directory);
+    changes.masqueraded.retain(|network| !is_own(network));
+    changes.masqueraded.extend(found);
+    files.store(&changes)?;
+    drop(files);
+    update(false)
 }
 
 /// Restores the settings that killed agents have left behind.
@@ -179,7 +205,7 @@ pub fn update(verifies: bool) -> anyhow::Result<()> {
 
     let plans = files.plans()?;
     let topology = Topology::read()?;
-    let old = files.load();
+    let old = load(&files.directory);
     let mut new = old.clone();
     new.filters.remove_orphans(&plans, &topology);
 
@@ -204,7 +230,7 @@ pub fn update(verifies: bool) -> anyhow::Result<()> {
 
     // The switch for all interfaces is used only if the kernel has none for each interface.
     let lacks_ipv6 = vips().any(IpAddr::is_ipv6) && Setting::ipv6("all", "forwarding").is(0);
-    let can_force = forced_ipv6_forwarding("lo").is(0) || forced_ipv6_forwarding("lo").is(1);
+    let can_force = forced_ipv6_forwarding("all").is(0) || forced_ipv6_forwarding("all").is(1);
     let unforced = interfaces_without(&topology, forced_ipv6_forwarding);
     if lacks_ipv6 {
         new.forced_ipv6.extend(unforced);
@@ -213,10 +239,19 @@ pub fn update(verifies: bool) -> anyhow::Result<()> {
     new.ipv6 |= needs_global_ipv6;
 
     // The restrictions and the record must exist before forwarding is enabled.
-    new.ruleset = ruleset::build(&plans, &topology, &new, new.ipv6 || lacks_ipv6);
+    let build =
+        |changes: &Changes| ruleset::build(&plans, &topology, changes, changes.ipv6 || lacks_ipv6);
+    new.ruleset = build(&new);
     let is_table_altered = || ruleset::list().is_none_or(|table| Some(table) != old.listing);
     if new != old || (verifies && is_table_altered()) {
-        new.listing = ruleset::load(&new.ruleset)?;
+        new.listing = match ruleset::load(&new.ruleset) {
+            Ok(listing) => listing,
+            Err(_) => {
+                new.refused = optional::refused(&plans, &topology, &new)?;
+                new.ruleset = build(&new);
+                ruleset::load(&new.ruleset)?
+            }
+        };
         files.store(&new)?;
     }
 
@@ -254,7 +289,7 @@ fn enable_forwarding(
 
     // udev applies the host's sysctls to a new device some time after its creation.
     for plan in plans {
-        Setting::ipv4(&plan.device, "rp_filter").replace(1, 2)?;
+        let _optional = Setting::ipv4(&plan.device, "rp_filter").replace(1, 2);
     }
 
     if needs_global_ipv6 {
@@ -271,7 +306,7 @@ fn enable_forwarding(
     for plan in plans.iter().filter(|plan| plan.vips.iter().any(IpAddr::is_ipv6)) {
         let forwarding = Setting::ipv6(&plan.device, "forwarding");
         if forwarding.is(0) {
-            keeping_default_routes(topology, || forwarding.set(1))?;
+            let _optional = keeping_default_routes(topology, || forwarding.set(1));
         }
     }
     Ok(())
@@ -290,7 +325,7 @@ fn interfaces_without(topology: &Topology, setting: fn(&str) -> Setting) -> Vec<
     topology
         .interfaces
         .iter()
-        .filter(|interface| interface.name != "lo" && setting(&interface.name).is(0))
+        .filter(|interface| !interface.is_loopback && setting(&interface.name).is(0))
         .map(|interface| interface.index)
         .collect()
 }

@@ -15,13 +15,17 @@ mod attachment;
 pub mod bgp;
 mod connectivity;
 pub mod filters;
+pub mod firewall;
 mod forwarding;
 mod lease;
+mod masquerading;
 mod neighbors;
 mod netlink;
 mod probe;
 mod protocol;
 mod ruleset;
+#[cfg(test)]
+mod testing;
 mod topology;
 
 use std::net::UdpSocket;
@@ -35,6 +39,7 @@ pub use netlink::policies::{PolicyEvents, ensure_plain_routing};
 pub use netlink::{Blackhole, GSO_MAX_SIZE};
 pub use probe::{PathProber, Targets};
 pub use protocol::{Lease, Peers, Plan, Request, Routes, Status};
+pub use ruleset::optional::check_ruleset;
 pub use topology::{Interface, Topology};
 
 const SOCKET_BUFFER_BYTES: usize = 4 << 20;
@@ -52,7 +57,7 @@ pub fn tune(socket: &UdpSocket, urgent: bool) -> std::io::Result<()> {
         .or_else(|_| setsockopt(socket, sockopt::SndBuf, &SOCKET_BUFFER_BYTES))?;
     if urgent {
         // This is `TC_PRIO_INTERACTIVE` (tc-prio(8)).
-        setsockopt(socket, sockopt::Priority, &6)?;
+        let _optional = setsockopt(socket, sockopt::Priority, &6);
     }
     Ok(())
 }

@@ -91,7 +91,11 @@ fn receive_dump(socket: &OwnedFd) -> io::Result<Vec<Vec<u8>>> {
             let len = len.max(HEADER_LEN).next_multiple_of(4).min(rest.len());
             match u16::from_ne_bytes([e, f]) {
                 NLMSG_DONE => return Ok(messages),
-                NLMSG_ERROR => return Err(io::Error::other("the kernel rejected the query")),
+                NLMSG_ERROR => {
+                    let code = rest.get(HEADER_LEN..).and_then(<[u8]>::first_chunk);
+                    let code = code.map_or(libc::EIO, |code| -i32::from_ne_bytes(*code));
+                    return Err(io::Error::from_raw_os_error(code));
+                }
                 _ => messages.push(rest[..len].to_vec()),
             }
             rest = &rest[len..];
@@ -245,10 +249,26 @@ fn find_route(address: IpAddr, source: Option<IpAddr>, ingress: Option<u32>) -> 
     query.header.source_prefix_length = source.map_or(0, |source| family_and_length(source).1);
     query.attributes.extend(source.map(|source| RouteAttribute::Source(source.into())));
     query.attributes.extend(ingress.map(RouteAttribute::Iif));
+    query_route(query).as_ref().map(Route::from)
+}
+
+fn query_route(query: RouteMessage) -> Option<RouteMessage> {
     match request(Message::GetRoute(query), 0).ok()?? {
-        Message::NewRoute(found) => Some(Route::from(&found)),
+        Message::NewRoute(found) => Some(found),
         _ => None,
     }
+}
+
+/// Returns the best route to `address` among those through an interface. It can be any next hop of an ECMP route.
+pub fn look_up_through(address: IpAddr, interface: u32) -> Option<Route> {
+    let mut query = route_to(address);
+    query.attributes.push(RouteAttribute::Oif(interface));
+
+    // Without a matching entry, an ordinary IPv4 lookup assumes that the address is on the link.
+    let mut entry = query.clone();
+    entry.header.flags = RouteFlags::FibMatch;
+    query_route(entry)?;
+    query_route(query).as_ref().map(Route::from).filter(|route| route.interface == interface)
 }
 
 /// Returns the route of the host's own packets to `address`, optionally from one of its addresses.

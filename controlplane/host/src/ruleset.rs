@@ -1,5 +1,7 @@
 //! The nftables table `inet holdfast`. It only adds restrictions: a packet must also pass the host's other tables.
 
+pub mod optional;
+
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::io::Write;
@@ -14,7 +16,9 @@ use engine::wire::ethernet::Mac;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::forwarding::Changes;
+use crate::masquerading::Masqueraded;
 use crate::{Plan, Topology};
+use optional::Feature;
 
 /// Deletes the table whether or not it exists.
 const DELETE: &str = "add table inet holdfast\ndelete table inet holdfast\n";
@@ -30,20 +34,32 @@ pub fn build(
     changes: &Changes,
     restricts_ipv6: bool,
 ) -> String {
-    let bridges = topology.interfaces.iter().filter(|bridge| bridge.is_container_bridge());
-    let containers = interface_sets(topology, bridges.map(|bridge| bridge.index));
+    let allows = |feature| !changes.refused.contains_key(&feature);
 
     let mut rules = Rules::default();
     let mut probes = String::new();
     for plan in plans {
         let uplinks = interface_sets(topology, topology.uplinks(plan).map(|uplink| uplink.index));
-        probes += &probe_chains(plan);
-        rules.limit_late_packets(plan, &uplinks);
+        if allows(Feature::Probes) {
+            probes += &probe_chains(plan);
+        }
+        if allows(Feature::HopLimit) {
+            rules.limit_late_packets(plan, &uplinks);
+        }
+        if allows(Feature::MssClamp) {
+            rules.clamp_mss(plan);
+        }
+        if allows(Feature::ResetFilter) {
+            rules.drop_kernel_resets(plan);
+        }
+        if allows(Feature::FixedSources) {
+            rules.replace_masquerading(plan, topology, &changes.masqueraded);
+        }
+        if allows(Feature::NoTracking) {
+            rules.bypass_conntrack(plan, &uplinks);
+        }
         rules.accept_node_traffic(plan);
-        rules.drop_kernel_resets(plan);
-        rules.translate_containers(plan, topology, &containers);
-        rules.bypass_conntrack(plan, &uplinks);
-        rules.translate_health_checks(plan, &uplinks);
+        rules.translate_health_checks(plan);
     }
     rules.drop_other_traffic(topology, changes, restricts_ipv6);
 
@@ -86,13 +102,18 @@ impl Rules {
         }
     }
 
+    /// The node advertises an MSS for `cluster.mtu`, but the host's interface may have a smaller MTU.
+    fn clamp_mss(&mut self, plan: &Plan) {
+        let device = &plan.device;
+        for side in ["iifname", "oifname"] {
+            self.only_vips +=
+                &format!("{side} {device} tcp flags syn tcp option maxseg size set rt mtu\n");
+        }
+    }
+
     fn accept_node_traffic(&mut self, plan: &Plan) {
         let device = &plan.device;
         for side in ["iifname", "oifname"] {
-            // The node advertises an MSS for `cluster.mtu`, but the host's interface may have a
-            // smaller MTU.
-            self.only_vips +=
-                &format!("{side} {device} tcp flags syn tcp option maxseg size set rt mtu\n");
             self.only_vips += &format!("{side} {device} accept\n");
         }
 
@@ -111,21 +132,17 @@ impl Rules {
         }
     }
 
-    /// Gives the containers' connections to the VIPs a fixed source address. The kernel deletes a
-    /// masqueraded connection when its route changes, as it does in a failover.
-    fn translate_containers(
-        &mut self,
-        plan: &Plan,
-        topology: &Topology,
-        containers: &InterfaceSets,
-    ) {
-        for vip in &plan.vips {
-            let Some(interface) = topology.interface_for(*vip, plan.address) else { continue };
-            let Some(source) = interface.source_for(*vip) else { continue };
+    /// Gives [masqueraded](crate::masquerading) connections to the VIPs a fixed source address.
+    fn replace_masquerading(&mut self, plan: &Plan, topology: &Topology, all: &[Masqueraded]) {
+        for Masqueraded { vip, interface, sources } in
+            all.iter().filter(|network| plan.vips.contains(&network.vip))
+        {
+            let Some(fixed) = topology.client_source(*vip, plan.address) else { continue };
             let ip = family(vip);
-            for (key, bridges) in containers {
+            let from = format!("{ip} saddr >= {} {ip} saddr <= {}", sources.start(), sources.end());
+            for (key, interface) in interface_sets(topology, [*interface].into_iter()) {
                 self.sources +=
-                    &format!("{ip} daddr {vip} i{key} {bridges} snat {ip} to {source}\n");
+                    &format!("{ip} daddr {vip} i{key} {interface} {from} snat {ip} to {fixed}\n");
             }
         }
     }
@@ -133,34 +150,41 @@ impl Rules {
     /// A host sees only part of a connection that fails over, so conntrack would find its packets
     /// invalid. Connections of local programs and containers remain tracked, because they may
     /// depend on NAT.
-    fn bypass_conntrack(&mut self, plan: &Plan, uplinks: &InterfaceSets) {
+    fn bypass_conntrack(&mut self, plan: &Plan, all: &InterfaceSets) {
         let device = &plan.device;
         for vip in &plan.vips {
             let ip = family(vip);
-            for (key, uplinks) in uplinks {
+            for (key, uplinks) in all {
                 self.untracked += &format!("{ip} daddr {vip} i{key} {uplinks} notrack\n");
                 self.untracked += &format!("{ip} daddr {vip} iifname {device} notrack\n");
-                self.untracked += &format!(
-                    "{ip} saddr {vip} iifname {device} fib daddr o{key} {uplinks} notrack\n"
-                );
+
+                // With br_netfilter, the packets from a peer's node to this host's guests pass here too.
+                let from_uplinks = all.iter().map(|(key, uplinks)| format!("i{key} {uplinks}"));
+                for ingress in from_uplinks.chain([format!("iifname {device}")]) {
+                    self.untracked +=
+                        &format!("{ip} saddr {vip} {ingress} fib daddr o{key} {uplinks} notrack\n");
+                }
+            }
+        }
+
+        // The host's DNAT skips the clients' untracked packets, so it must not make their
+        // backend's checks pass.
+        for source in &plan.internal {
+            let ip = family(source);
+            let checks = format!("{ip} saddr {source} iifname {device}");
+            for (key, uplinks) in all {
+                self.destinations +=
+                    &format!("{checks} fib daddr o{key} {uplinks} dnat {ip} to {ip} daddr\n");
             }
         }
     }
 
     /// Translates the internal source addresses of the health checks to the host's own.
-    fn translate_health_checks(&mut self, plan: &Plan, uplinks: &InterfaceSets) {
+    fn translate_health_checks(&mut self, plan: &Plan) {
         let device = &plan.device;
         for source in &plan.internal {
             let ip = family(source);
             let checks = format!("{ip} saddr {source} iifname {device}");
-
-            // The host's DNAT skips the clients' untracked packets, so it must not make their
-            // backend's checks pass.
-            for (key, uplinks) in uplinks {
-                self.destinations +=
-                    &format!("{checks} fib daddr o{key} {uplinks} dnat {ip} to {ip} daddr\n");
-            }
-
             self.sources += &format!("{checks} masquerade\n");
             self.local_sources += &format!("{checks} snat {ip} to {ip} daddr\n");
         }
@@ -270,7 +294,12 @@ pub fn list() -> Option<String> {
 }
 
 fn nft(script: &str) -> anyhow::Result<String> {
+    run_nft(&[], script)
+}
+
+fn run_nft(options: &[&str], script: &str) -> anyhow::Result<String> {
     let mut command = Command::new("nft");
+    command.args(options);
     command.args(["-f", "-"]).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command
         .spawn()

@@ -74,7 +74,11 @@ impl Rule {
 }
 
 pub(super) fn list() -> io::Result<Vec<Vec<u8>>> {
-    dump(Message::GetRule(RuleMessage::default()))
+    match dump(Message::GetRule(RuleMessage::default())) {
+        // A kernel without policy routing has no rules.
+        Err(error) if error.raw_os_error() == Some(libc::EOPNOTSUPP) => Ok(Vec::new()),
+        result => result,
+    }
 }
 
 /// Puts the rules of these nodes just ahead of all other rules, and deletes those of any other node.

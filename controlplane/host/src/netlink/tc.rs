@@ -15,7 +15,7 @@ use netlink_packet_route::tc::{
 use super::{CREATE, change, dump, request};
 
 /// Filters without an explicit priority count down from 49152, so other programs see and can drop packets first.
-const PRIORITY: u32 = 65_000;
+pub const PRIORITY: u32 = 65_000;
 const REDIRECT_PRIORITY: u32 = PRIORITY - 1;
 
 fn discipline(interface: u32) -> TcMessage {

@@ -202,11 +202,11 @@ impl PathProber {
             vip,
             remote: SocketAddr::new(client, PORT),
         });
+        let masqueraded = crate::forwarding::recorded().masqueraded;
         let is_forwarded = |flow: &Flow| {
             let remote = flow.remote.ip();
             // The host may translate a container's address.
-            let is_container =
-                topology.facing(remote).is_some_and(|interface| interface.is_container_bridge());
+            let is_container = masqueraded.iter().any(|network| network.sources.contains(&remote));
             topology.owner_of(remote).is_none()
                 && !is_container
                 && !remote.is_loopback()
