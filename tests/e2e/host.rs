@@ -148,9 +148,9 @@ fn masqueraded_container_survives_on_hosts_with_a_small_mtu() {
         "ip address flush lan0; ip address add 172.17.0.2/16 dev lan0; \
          ip route add default via 172.17.0.1",
     );
-    lab.sh_on("a", "ip link add docker0 up type bridge; ip address add 172.17.0.1/16 dev docker0
-        ip link set lan-backend master docker0 up; sysctl -w net.ipv4.ip_forward=1
-        nft 'table ip nat { chain out { type nat hook postrouting priority srcnat; iif docker0 masquerade; }; }'");
+    lab.sh_on("a", "ip link add guests up type bridge; ip address add 172.17.0.1/16 dev guests
+        ip link set lan-backend master guests up; sysctl -w net.ipv4.ip_forward=1
+        nft 'table ip nat { chain out { type nat hook postrouting priority srcnat; iif guests masquerade; }; }'");
     let lab = lab.serving("");
     // The server speaks first after each failover, so the host would reset a connection that it has forgotten.
     let download = Client::throttled("download", lab.shell("backend", "socat -u TCP:$VIP:19 -"), 5);
@@ -160,6 +160,47 @@ fn masqueraded_container_survives_on_hosts_with_a_small_mtu() {
     survive_all_faults(&lab, &clients);
     Scenario::new(&lab, [&download]).await_progress();
     assert!(download.is_running());
+}
+
+#[test]
+#[ignore = "takes 20 s, and needs br_netfilter"]
+fn guest_on_a_filtering_bridge_reaches_either_node() {
+    let lab = up(&[]);
+    lab.sh("ip link set lan-backend netns hf-b; nft delete table bridge holdfast_ports");
+    lab.sh_on("b", "ip link add guests address $(cat /sys/class/net/lan0/address) up type bridge mcast_snooping 0
+        sysctl -w net.bridge.bridge-nf-call-ip{,6}tables=1 net.ipv6.conf.guests.disable_ipv6=0
+        ip address flush lan0; ip link set lan0 master guests; ip link set lan-backend master guests up
+        ip address add 10.77.0.2/24 dev guests; ip address add fd77::2/64 dev guests nodad
+        ip route add default via 10.77.0.10; ip route replace ::/0 via fd77::10
+        nft 'table inet site { chain pass { type filter hook forward priority 0; ct state invalid drop; }; }'");
+    let lab = lab.serving("");
+    let clients = [VIP, "[fd77::100]"].map(|vip| connect(&lab, &["backend"], vip, 7..8));
+    survive_all_faults(&lab, &clients.concat());
+}
+
+#[test]
+#[ignore = "takes 20 s"]
+fn nodes_serve_on_hosts_that_refuse_the_optional_rules() {
+    let lab = up(&[]);
+    let nft = lab.sh("command -v nft");
+    lab.write(
+        "nft",
+        &format!(
+            r#"#!/bin/sh
+        case "$*" in *'-f -') ;; *) exec {nft} "$@" ;; esac
+        sed -E 's/ttl set|maxseg|flags rst|fib daddr|log group/refused/' | {nft} "$@""#
+        ),
+    );
+    let path = lab.sh("chmod +x nft; echo $PWD:$PATH");
+    let _backend = echo_server(&lab, "backend");
+    let lab = lab.set("PATH", &path).serving(services(1000, "10.77.0.20", ""));
+
+    let findings = lab.sh_on("a", "PATH=$PWD:$PATH holdfast doctor -c $LAB_DIR/a.toml || true");
+    for text in [lab.log("a"), findings] {
+        assert_eq!(text.matches("the host refuses").count(), 5, "{text}");
+    }
+    survive_all_faults(&lab, &connect(&lab, &["client"], VIP, 1000..1002));
+    assert!(lab.nodes().all(|node| !lab.log(node).contains("unfit")));
 }
 
 #[test]

@@ -1,10 +1,19 @@
-//! Finds the host's firewall, and the rules that it lacks. It does not evaluate rules: it only looks for chains that can
-//! drop packets, and for a rule that mentions what they must accept.
+//! Finds the host's firewall, and the rules that it lacks. For that, it only looks for chains that can drop packets, and
+//! for a rule that mentions what they must accept. [`surprises`] evaluates the existing rules.
 
-use std::{collections::BTreeSet, net::IpAddr};
+mod surprises;
+
+use std::{
+    collections::BTreeSet,
+    net::{IpAddr, SocketAddr},
+};
 
 use config::{Cluster, Host, NodeConfig, Register};
 use engine::settings::ServiceKind;
+use host::{
+    Topology,
+    firewall::{Firewall, Scope},
+};
 use serde_json::Value;
 
 use super::finding::Report;
@@ -40,8 +49,10 @@ enum Tool {
 enum Need {
     FromDevice(String),
     ToDevice(String),
-    /// Late packets that a previous primary's host passes on. Rejecting them could reset their connections.
-    ToVip(IpAddr),
+    ToAddress(IpAddr),
+    FromAddress(IpAddr),
+    /// A backend's packets to a VIP.
+    Replies(SocketAddr, IpAddr),
     From(IpAddr, &'static str, u16),
     To(IpAddr, &'static str, u16),
 }
@@ -50,9 +61,11 @@ impl Need {
     fn address(&self) -> Option<IpAddr> {
         match self {
             Need::FromDevice(_) | Need::ToDevice(_) => None,
-            Need::ToVip(address) | Need::From(address, ..) | Need::To(address, ..) => {
-                Some(*address)
-            }
+            Need::ToAddress(address)
+            | Need::FromAddress(address)
+            | Need::Replies(_, address)
+            | Need::From(address, ..)
+            | Need::To(address, ..) => Some(*address),
         }
     }
 
@@ -68,11 +81,14 @@ impl Need {
         match self {
             Need::FromDevice(name) => has(&[name]) && has(&["-i", "iifname"]),
             Need::ToDevice(name) => has(&[name]) && has(&["-o", "oifname"]),
-            Need::ToVip(_) => {
+            Need::ToAddress(_) | Need::Replies(..) => {
                 has_address
                     && has(&["-d", "daddr"])
                     && has(&["accept", "ACCEPT"])
                     && !has(&["--dport", "dport"])
+            }
+            Need::FromAddress(_) => {
+                has_address && has(&["-s", "saddr"]) && has(&["accept", "ACCEPT"])
             }
             Need::From(_, _, port) | Need::To(_, _, port) => {
                 has(&[&port.to_string()])
@@ -87,7 +103,11 @@ impl Need {
         match self {
             Need::FromDevice(name) => format!("-i {name}"),
             Need::ToDevice(name) => format!("-o {name}"),
-            Need::ToVip(vip) => format!("-d {vip}"),
+            Need::ToAddress(address) => format!("-d {address}"),
+            Need::Replies(from, vip) => {
+                format!("-s {} -d {vip} -p tcp --sport {}", from.ip(), from.port())
+            }
+            Need::FromAddress(address) => format!("-s {address}"),
             Need::From(other, protocol, port) => format!("-s {other} -p {protocol} --dport {port}"),
             Need::To(other, protocol, port) => format!("-d {other} -p {protocol} --dport {port}"),
         }
@@ -99,7 +119,11 @@ impl Need {
         match self {
             Need::FromDevice(name) => format!("iifname {name}"),
             Need::ToDevice(name) => format!("oifname {name}"),
-            Need::ToVip(vip) => format!("{ip} daddr {vip}"),
+            Need::ToAddress(address) => format!("{ip} daddr {address}"),
+            Need::Replies(from, vip) => {
+                format!("{ip} saddr {} {ip} daddr {vip} tcp sport {}", from.ip(), from.port())
+            }
+            Need::FromAddress(address) => format!("{ip} saddr {address}"),
             Need::From(other, protocol, port) => {
                 format!("{ip} saddr {other} {protocol} dport {port}")
             }
@@ -115,7 +139,7 @@ impl Need {
         let rich_rule = |rule| format!("--add-rich-rule 'rule family={family} {rule} accept'");
         match self {
             Need::FromDevice(name) => Some(format!("--zone trusted --add-interface {name}")),
-            Need::ToVip(vip) => {
+            Need::ToAddress(vip) => {
                 let rule = rich_rule(format!("destination address={vip}"));
                 Some(format!("--policy holdfast {rule}"))
             }
@@ -127,7 +151,11 @@ impl Need {
                     None => Some(rule),
                 }
             }
-            Need::ToDevice(_) | Need::To(..) => None,
+            Need::FromAddress(vip) => {
+                let rule = rich_rule(format!("source address={vip}"));
+                Some(format!("--policy holdfast {rule}"))
+            }
+            Need::ToDevice(_) | Need::To(..) | Need::Replies(..) => None,
         }
     }
 
@@ -329,32 +357,80 @@ pub fn bypassed(system: &System, report: &mut Report) {
     }
 }
 
-/// Reports the rules that a node in host mode needs.
-pub fn needed_rules(
+/// Checks the firewall for a node in host mode.
+pub fn check(
     config: &NodeConfig,
     host: &Host,
-    interface_of: impl Fn(IpAddr) -> Option<String>,
+    topology: &Topology,
     system: &System,
     report: &mut Report,
 ) {
+    let plan = crate::run::host_mode::plan(config, host);
+    let interface_of = |address| Some(topology.owner_of(address)?.name.clone());
+    let has_bridge = topology.uplinks(&plan).any(host::Interface::is_bridge);
+    let advised = needed_rules(config, host, interface_of, has_bridge, system, report);
+
+    let ports = config.cluster.services.iter().map(|service| service.port);
+    let services =
+        ports.flat_map(|port| plan.vips.iter().map(move |vip| SocketAddr::new(*vip, port)));
+    let backends = backend_ports(&config.cluster).into_iter().filter_map(|(address, port)| {
+        // A backend with a host name has no address yet.
+        let interface = topology.route_to(address).filter(|_| !address.is_unspecified())?;
+        Some((SocketAddr::new(address, port), (!interface.is_loopback).then_some(&*interface.name)))
+    });
+    let uplinks = topology.uplinks(&plan).filter(|uplink| !uplink.is_loopback);
+    let traffic = surprises::Traffic {
+        device: &plan.device,
+        uplinks: uplinks.map(|uplink| &*uplink.name).collect(),
+        services: services.collect(),
+        check_sources: if config.cluster.checks.is_empty() {
+            Vec::new()
+        } else {
+            plan.internal.clone()
+        },
+        backends: backends.collect(),
+    };
+
+    let firewall =
+        Firewall::read(&|tool, arguments| system.run(tool, arguments).ok(), Scope::Everything);
+    surprises::check(&firewall, &traffic, &advised, report);
+}
+
+/// Reports the rules that the node needs, and returns the commands that add them.
+fn needed_rules(
+    config: &NodeConfig,
+    host: &Host,
+    interface_of: impl Fn(IpAddr) -> Option<String>,
+    has_bridge: bool,
+    system: &System,
+    report: &mut Report,
+) -> String {
     let chains = chains(system, interface_of(host.address).as_deref());
-    let needs = needs(config, host, |address| interface_of(address).is_some());
+    let mut needs = needs(config, host, |address| interface_of(address).is_some());
+    if has_bridge {
+        // With br_netfilter, the hook also sees the packets from a peer's node to this host's guests.
+        needs.extend(
+            config.cluster.vips.iter().map(|vip| ("forward", Need::FromAddress(vip.address))),
+        );
+    }
+
     let commands = chains.iter().flat_map(|chain| {
         needs
             .iter()
             .filter(|(hook, _)| *hook == chain.hook)
             .filter_map(|(_, need)| chain.command(need))
     });
-    match completed(Vec::from_iter(commands).join("\n")) {
-        commands if commands.is_empty() => report.ok(AREA, "found no missing rule"),
-        commands => {
-            let message = format!(
-                "the firewall may block the node; run these commands{}",
-                persistence(&commands)
-            );
-            report.warn(AREA, message, commands);
-        }
+    let commands = completed(Vec::from_iter(commands).join("\n"));
+    if commands.is_empty() {
+        report.ok(AREA, "found no missing rule");
+    } else {
+        let message = format!(
+            "the firewall may block the node; run these commands{}",
+            persistence(&commands)
+        );
+        report.warn(AREA, message, &commands);
     }
+
     let filters = |hook| chains.iter().any(|chain| chain.hook == hook);
     if filters("input") && !filters("forward") {
         let message =
@@ -365,6 +441,7 @@ pub fn needed_rules(
             "restrict clients in a forward chain, or with the services' allow and deny keys",
         );
     }
+    commands
 }
 
 /// Returns the traffic that the firewall must accept, each with the hook that filters it.
@@ -380,7 +457,8 @@ fn needs(
     let mut needs = BTreeSet::new();
     needs.insert(("forward", Need::FromDevice(lan.device.clone())));
     needs.insert(("forward", Need::ToDevice(lan.device.clone())));
-    needs.extend(cluster.vips.iter().map(|vip| ("forward", Need::ToVip(vip.address))));
+    // A previous primary's host passes late packets on. Rejecting them could reset their connections.
+    needs.extend(cluster.vips.iter().map(|vip| ("forward", Need::ToAddress(vip.address))));
 
     // Heartbeats use the control port, and the link's tunnel uses the next one.
     let mut allow_udp = |other, own_port, their_port| {
@@ -459,6 +537,7 @@ mod tests {
             &config,
             host,
             |address| (address == host.address).then(|| "eth0".into()),
+            false,
             &system,
             &mut report,
         );
@@ -482,7 +561,14 @@ mod tests {
         });
         let (config, mut report) =
             (config::testing::read(&config::testing::in_host_mode()).unwrap(), Report::default());
-        needed_rules(&config, config.node.host.as_ref().unwrap(), |_| None, &system, &mut report);
+        needed_rules(
+            &config,
+            config.node.host.as_ref().unwrap(),
+            |_| None,
+            false,
+            &system,
+            &mut report,
+        );
         let expected = "iptables -I INPUT -s 10.77.0.2 -p udp --dport 7401 -j ACCEPT\n\
                         iptables -I FORWARD -i holdfast7400 -j ACCEPT\niptables -I FORWARD -o holdfast7400 -j ACCEPT\n\
                         iptables -I FORWARD -d 10.77.0.100 -j ACCEPT";

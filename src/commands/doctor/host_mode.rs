@@ -37,8 +37,28 @@ pub fn network(config: &NodeConfig, host: &Host, system: &System, report: &mut R
         report.error(AREA, error, "install the package nftables, and run this command as root");
         return;
     }
-    let interface_of = |address| Some(topology.owner_of(address)?.name.clone());
-    firewall::needed_rules(config, host, interface_of, system, report);
+    check_own_rules(config, host, report);
+    firewall::check(config, host, &topology, system, report);
+}
+
+/// Reports the parts of the node's nftables table that the host refuses.
+fn check_own_rules(config: &NodeConfig, host: &Host, report: &mut Report) {
+    let mut plan = crate::run::host_mode::plan(config, host);
+    plan.probe_tag = host.path_probe.then_some(1);
+
+    let remedy = "load the kernel's nftables modules, or use a privileged container";
+    match host::check_ruleset(plan) {
+        Ok(warnings) => {
+            for warning in warnings {
+                report.warn(
+                    AREA,
+                    warning,
+                    format!("the node runs without these rules; to get them, {remedy}"),
+                );
+            }
+        }
+        Err(error) => report.error(AREA, format!("{error:#}"), remedy),
+    }
 }
 
 /// Reports how the traffic of a VIP reaches the node.
