@@ -8,6 +8,7 @@ use harness::{Backend, Fault, Lab, Scenario, Service, Signal, VIP, count, elapse
 use serde_json::Value;
 
 use crate::host::{HOST_STATE, up};
+use crate::troubleshooting::doctor;
 use crate::unit::restart_like_systemd;
 use crate::upgrade::{SLOW_DETECTION, build, restart_without_warnings};
 
@@ -275,6 +276,38 @@ fn fast_path_shares_its_host_with_other_programs() {
     }
     lab.run(&["stop"]);
     assert_eq!(lab.sh_on("a", HOST_STATE), before);
+}
+
+#[test]
+#[ignore = "compiles a BPF program"]
+fn priority_tags_are_removed_on_the_fast_path() {
+    let lab = up(&[]).serving(service(1000, "10.77.0.20"));
+    // Helper 18 is bpf_skb_vlan_push. The tag has priority 5 and VLAN 0.
+    lab.write(
+        "tag.c",
+        "int tag(void *skb) { return ((long (*)(void *, int, int))18)(skb, 0x0081, 0xa000); }",
+    );
+    lab.sh("clang -O2 -target bpfel -c tag.c; tc qdisc replace dev lan-a clsact
+        tc filter add dev lan-a egress bpf da obj tag.o sec .text
+        nft 'table bridge tags { chain in { type filter hook prerouting priority 0; vlan pcp 5 drop; }; }'");
+
+    let (connection, _) = Connection::offloaded(&lab, &listen(&lab));
+    connection.exchange(1_000_000, 1_000_000);
+}
+
+#[test]
+#[ignore = "takes 10 s"]
+fn doctor_warns_if_an_earlier_filter_takes_the_packets() {
+    let lab = up(&[]).serving(service(1000, "10.77.0.20"));
+    let _backend = Backend::echo(&lab, "backend", 9000);
+    let _load = lab.load("echo", SERVICE, "echo -n 4 --size 100 --interval 20");
+    wait_for("packets to be offloaded", 20, || lab.counter("offloaded") > 0);
+    let warns = || doctor(&lab, "a").contains("the fast path gets none of the packets");
+
+    lab.sh_on("a", "tc filter add dev lan0 ingress u32 match ip dport 22 0xffff flowid 1:1");
+    assert!(!warns());
+    lab.sh_on("a", "tc filter add dev lan0 ingress u32 match u32 0 0 flowid 1:1");
+    wait_for("the warning", 20, warns);
 }
 
 #[test]

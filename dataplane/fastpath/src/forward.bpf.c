@@ -26,6 +26,7 @@
 
 #define AF_INET 2
 #define AF_INET6 10
+#define VLAN_ID_MASK 0x0fff
 #define FLOW_WORDS 9
 #define BUCKET_ENTRIES 16
 
@@ -163,8 +164,9 @@ static __always_inline __u32 parse_ipv6(struct __sk_buff *skb, struct packet *pa
 
 static __always_inline bool parse(struct __sk_buff *skb, struct packet *packet)
 {
-    // A switch floods frames for other hosts, and a tagged frame belongs to another interface.
-    if (skb->pkt_type != PACKET_HOST || skb->vlan_present)
+    // A switch floods frames for other hosts, and a tagged frame belongs to another interface. The exception is
+    // VLAN 0, which only carries a priority.
+    if (skb->pkt_type != PACKET_HOST || (skb->vlan_present && skb->vlan_tci & VLAN_ID_MASK))
         return false;
     packet->is_ipv4 = skb->protocol == bpf_htons(ETH_P_IP);
     if (!packet->is_ipv4 && skb->protocol != bpf_htons(ETH_P_IPV6))
@@ -276,6 +278,10 @@ static __always_inline int send(const struct bpf_fib_lookup *next)
 // Writes the IP header with the addresses of `flow` and a reduced hop limit. Returns 0 on success.
 static __always_inline long write_ip(struct __sk_buff *skb, struct packet *packet, const union flow *flow, __u8 hops)
 {
+    // Routing would remove a priority tag too.
+    if (skb->vlan_present && bpf_skb_vlan_pop(skb))
+        return -1;
+
     if (packet->is_ipv4) {
         struct iphdr *ip = &packet->ipv4;
 

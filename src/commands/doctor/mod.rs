@@ -83,7 +83,7 @@ fn run_checks(config: Option<&NodeConfig>, system: &System, report: &mut Report)
         memory::available(config, system, report);
         if let Some(host) = &config.node.host {
             host_mode::network(config, host, system, report);
-            fast_path::check(config, host, report);
+            fast_path::check(config, host, system, report);
             routed::check(config, host, system, report);
         } else {
             devices::ports(config, system, report);
