@@ -26,7 +26,7 @@ make_router() {
         net.ipv4.conf.{all,lan0}.send_redirects=0 net.ipv{4,6}.fib_multipath_hash_policy=3
     in_ns router ip address replace "$ROUTER_ADDRESS/24" dev lan0
     in_ns router ip address replace "$ROUTER_ADDRESS6/64" dev lan0 nodad
-    # A redirect would let the hosts bypass the router, and IPv6 has no setting for that.
+    # The client and the backend share the nodes' subnet, so docs/scale-out.md requires this rule.
     in_ns router nft 'table ip6 lab { chain out { type filter hook output priority 0; icmpv6 type nd-redirect drop; }; }'
     command_rehash
     for host in client backend; do
@@ -45,6 +45,7 @@ make_router() {
 start_bird() { # start_bird HOST: reads the configuration from the standard input
     cat >"$LAB_DIR/$1.bird.conf"
     ! is_running "$1.bird" || return 0
+    in_ns "$1" sysctl -qw net.ipv4.ip_local_port_range="49152 65535"
     setsid sh -c 'echo -20 2>/dev/null >/proc/self/autogroup; exec ip netns exec "$@"' - "hf-$1" nice -n -20 \
         bird -d -c "$LAB_DIR/$1.bird.conf" -s "$LAB_DIR/$1.bird.ctl" >"$LAB_DIR/$1.bird.log" 2>&1 </dev/null &
     note_pid "$1.bird" $!
@@ -55,7 +56,7 @@ common_bird() { # common_bird ROUTER-ID AS
 router id $1;
 protocol device {}
 protocol bfd { interface "*" { interval 100 ms; multiplier 3; }; }
-template bgp session { local as $2; bfd on; graceful restart off; connect delay time 1; connect retry time 1; error wait time 1, 2; }
+template bgp session { local as $2; bfd on; hold time 3; graceful restart off; connect delay time 1; connect retry time 1; error wait time 1, 2; }
 BIRD
 }
 

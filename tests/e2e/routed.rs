@@ -353,6 +353,11 @@ fn primary_counts_limits_and_ends_the_connections_that_other_nodes_forward() {
         )
     };
     wait_for("doctor to accept BIRD", 20, || doctor().matches("ok  ").count() == 3);
+    let findings = doctor();
+    assert!(
+        findings.contains("subnet (10.77.0.20, fd77::20)") && !findings.contains("source port"),
+        "{findings}"
+    );
     lab.sh(&format!("birdc -s $LAB_DIR/{primary}.bird.ctl disable '\"kernel*\"'"));
     lab.await_next_hops(2);
     assert!(doctor().contains("does not export this node's route to 10.81.0.100/32"));
