@@ -172,7 +172,8 @@ fn guest_on_a_filtering_bridge_reaches_either_node() {
         ip address flush lan0; ip link set lan0 master guests; ip link set lan-backend master guests up
         ip address add 10.77.0.2/24 dev guests; ip address add fd77::2/64 dev guests nodad
         ip route add default via 10.77.0.10; ip route replace ::/0 via fd77::10
-        nft 'table inet site { chain pass { type filter hook forward priority 0; ct state invalid drop; }; }'");
+        nft 'table inet site { chain pass { type filter hook forward priority 0; ct state invalid drop; }; }'
+        sysctl -w net.netfilter.nf_conntrack_tcp_loose=0");
     let lab = lab.serving("");
     let clients = [VIP, "[fd77::100]"].map(|vip| connect(&lab, &["backend"], vip, 7..8));
     survive_all_faults(&lab, &clients.concat());
