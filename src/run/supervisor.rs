@@ -271,7 +271,7 @@ impl Startup {
         }
         // The first node of a new cluster waits until the other voters have been set up.
         let is_founder = self.is_first_start
-            && status.register.is_some()
+            && status.register.as_ref().is_some_and(|register| register.lost_majority().is_none())
             && member.epoch == 0
             && !has_peer("primary");
         let serves = status.members().any(|member| member.state == NodeState::Primary);
@@ -362,6 +362,19 @@ pub mod tests {
             Some((startup.update(now, member.map(status).as_ref())?, second))
         };
         (0..1_000).find_map(outcome).expect("startup should always end")
+    }
+
+    #[test]
+    fn first_start_fails_if_the_register_needs_a_repair() {
+        for (problem, outcome) in [(None, Outcome::Ready), (Some("lost".into()), Outcome::Failed)] {
+            let mut status = status(MemberStatus { epoch: 0, ..member("starting", None) });
+            let voting = admin::VotingStatus { problem, ..Default::default() };
+            status.register = Some(admin::RegisterStatus::Raft(voting));
+
+            let began = Instant::now();
+            let mut startup = Startup::new(began, Duration::ZERO, false, true);
+            assert_eq!(startup.update(began + 2 * STARTUP_GRACE, Some(&status)), Some(outcome));
+        }
     }
 
     #[test]

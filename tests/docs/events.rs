@@ -42,6 +42,8 @@ register_keeper_ended: The etcd client could not start, so roles cannot change. 
 register_leader: This voter became the Raft leader.
 register_silent: etcd is unreachable, so roles cannot change. Action: Check etcd and the path to it.
 register_unfit: The etcd key is missing or has an unexpected value. Action: [Repair the key](high-availability.md#etcd).
+register_lost: A majority of the voters lost their state, and cannot create a new register yet. Action: Apply the \
+    [remedy](operations.md#restore-or-rebuild-several-machines) in the message.
 register_voter_ended: This voter stopped voting because it could not save its state. Action: Repair the disk. The voter then resumes by itself.
 register_voter_resumed: This voter can save its state again.
 voter_heard: Another Raft voter became reachable.

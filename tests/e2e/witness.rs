@@ -55,25 +55,41 @@ fn register_survives_the_restart_of_all_its_voters() {
     assert!(epoch(&lab) > before, "the epoch should continue from its previous value");
 }
 
-#[test]
-fn status_advises_deleting_the_register_only_if_a_majority_stays_new() {
-    const ADVICE: &str = "delete their register.state";
-    let lab = Lab::up_with(&["--register", "raft"]);
-    lab.run(&["start"]);
-
-    for voter in ["b", "w"] {
+/// Kills the voters, and starts them without their state.
+fn rebuild(lab: &Lab, voters: [&str; 2]) {
+    for voter in voters {
         lab.run(&["kill", voter]);
         std::fs::remove_file(lab.file(&format!("{voter}.register/register.state"))).unwrap();
     }
-    for voter in ["b", "w"] {
+    for voter in voters {
         lab.run_with(&[("LAB_NO_WAIT", "1"), ("LAB_NO_INIT", "1")], &["start", voter]);
     }
+}
 
-    let register = || lab.node("a").details["register"].to_string();
-    wait_for("both new voters to be reported without the advice", 20, || {
-        register().matches("has admitted it").count() == 2
-    });
-    wait_for("the advice", 40, || register().contains(ADVICE));
+#[test]
+fn rebuilt_nodes_form_a_pair_with_the_old_witness() {
+    let lab = Lab::up_with(&["--register", "raft"]);
+    lab.run(&["start"]);
+    rebuild(&lab, ["a", "b"]);
+    wait_for("the pair to be in sync", 30, || lab.status()["in_sync"] == true);
+}
+
+#[test]
+#[ignore = "slow: run with scripts/test --all"]
+fn status_names_the_restart_that_repairs_a_lost_majority() {
+    let lab = Lab::up_with(&["--register", "raft"]);
+    lab.run(&["start"]);
+    rebuild(&lab, ["b", "w"]);
+
+    for node in ["a", "b"] {
+        wait_for("the advice", 40, || {
+            lab.status()[node]["reason"].to_string().contains("`systemctl restart holdfast` on a")
+        });
+    }
+
+    lab.run(&["kill", "a"]);
+    lab.run_with(&[("LAB_NO_WAIT", "1")], &["start", "a"]);
+    wait_for("the pair to be in sync", 30, || lab.status()["in_sync"] == true);
 }
 
 #[test]

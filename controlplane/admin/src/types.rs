@@ -336,6 +336,17 @@ pub enum RegisterStatus {
     Etcd(EtcdStatus),
 }
 
+impl RegisterStatus {
+    /// Returns the problem and its remedy, if Raft has lost its majority and cannot recover by itself.
+    #[must_use]
+    pub fn lost_majority(&self) -> Option<&str> {
+        match self {
+            Self::Raft(voting) => voting.problem.as_deref(),
+            Self::Etcd(_) => None,
+        }
+    }
+}
+
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EtcdStatus {
     pub key: String,
@@ -366,6 +377,9 @@ pub struct VotingStatus {
     /// The format version of the voter's `register.state`. Older nodes omit this field.
     #[serde(default)]
     pub state_version: u16,
+    /// Why the register cannot recover by itself, and the remedy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub problem: Option<String>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

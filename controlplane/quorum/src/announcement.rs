@@ -1,10 +1,11 @@
 //! What a voter reports about itself to the others, periodically and ahead of its Raft messages.
 //!
-//! The format is a zero byte, the flags (u8), the ID (u64) and the [roster](Roster::write). No Raft message starts with
-//! a zero byte, so releases before 0.4.0 ignore an announcement and anything that follows it.
+//! The format is a zero byte, the flags (u8), the ID (u64), the [roster](Roster::write) and a [`Summary`]. No Raft
+//! message starts with a zero byte, so releases before 0.4.0 ignore an announcement and anything that follows it.
 
 use crate::fields::Reader;
 use crate::roster::Roster;
+use crate::summary::Summary;
 
 const MARKER: u8 = 0;
 const RECEIVES: u8 = 1;
@@ -21,6 +22,8 @@ pub(crate) struct Announcement {
     pub init: bool,
     /// Whether the sender cannot save its state. It then clears `receives` too, which older releases understand.
     pub has_failed_disk: bool,
+    /// This is `None` for releases up to 0.5.0.
+    pub summary: Option<Summary>,
 }
 
 impl Announcement {
@@ -30,6 +33,9 @@ impl Announcement {
         let mut out = vec![MARKER, flags.iter().map(|(set, bit)| u8::from(*set) * bit).sum()];
         out.extend(self.id.to_le_bytes());
         self.roster.write(&mut out);
+        if let Some(summary) = &self.summary {
+            summary.write(&mut out);
+        }
         out
     }
 
@@ -40,7 +46,9 @@ impl Announcement {
         let [receives, init, has_failed_disk] =
             [RECEIVES, INIT, FAILED_DISK].map(|bit| flags & bit != 0);
         let roster = Roster::read(&mut reader)?;
-        Some((Announcement { id, roster, receives, init, has_failed_disk }, reader.0))
+        let (summary, rest) = Summary::split(reader.0).unzip();
+        let announcement = Announcement { id, roster, receives, init, has_failed_disk, summary };
+        Some((announcement, rest.unwrap_or(reader.0)))
     }
 }
 

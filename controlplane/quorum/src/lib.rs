@@ -10,7 +10,8 @@
 //! [`controlplane::QuorumRegister`].
 //!
 //! Start reading at `voter.rs`. `log.rs` holds a voter's persistent state, `state_file.rs` stores it on disk, and
-//! `datagram.rs` defines the wire format. `membership.rs` creates a register and replaces lost voters.
+//! `datagram.rs` defines the wire format. `membership.rs` creates a register and replaces lost voters, and
+//! `recovery.rs` handles the loss of a majority.
 
 mod announcement;
 mod datagram;
@@ -18,8 +19,10 @@ mod fields;
 mod log;
 mod membership;
 mod probe;
+mod recovery;
 mod roster;
 mod state_file;
+mod summary;
 pub mod thread;
 mod voter;
 mod voters;
@@ -29,6 +32,7 @@ pub use datagram::{DatagramError, Key};
 pub use log::LogError;
 pub use membership::PeerState;
 pub use probe::{ProbeError, probe_witness};
+pub use recovery::Obstacle;
 pub use state_file::{StateError, StateFile};
 pub use voter::{Disk, RaftStatus, Role, Voter, VoterError};
 pub use voters::Voters;

@@ -12,7 +12,7 @@
 //! is followed by this voter's ID (u64) and the [roster](Roster::write), and each entry ends with whether it changes the
 //! roster (u8). A snapshot then starts with a zero byte and the roster.
 
-use contract::MAX_GROUPS;
+use contract::{Epoch, MAX_GROUPS};
 use controlplane::{View, register::ViewError};
 use protobuf::Message as _;
 use raft::eraftpb::{ConfChange, Entry, EntryType, HardState, Snapshot};
@@ -20,7 +20,7 @@ use raft::{Error, GetEntriesContext, RaftState, Storage, StorageError};
 use thiserror::Error as ThisError;
 
 use crate::fields::{Reader, put_bytes};
-use crate::roster::{Roster, legacy_id};
+use crate::roster::{Roster, derive_id, legacy_id};
 use crate::voters::Voters;
 
 const VERSION: u16 = 1;
@@ -93,12 +93,13 @@ impl Log {
     }
 
     /// Returns this blank state as the first of a new register. It starts with a snapshot, from which the other voters
-    /// get the roster.
-    pub fn with_roster(&self, roster: Roster) -> Log {
+    /// get the roster, and an empty view with each group's epoch.
+    pub fn with_roster(&self, roster: Roster, epochs: [Epoch; MAX_GROUPS]) -> Log {
         let term = self.hard_state.term + 1;
         Log {
             roster,
             hard_state: HardState { term, commit: 1, ..HardState::default() },
+            views: epochs.map(|epoch| View { epoch, ..View::default() }),
             view_index: 1,
             view_term: term,
             base_index: 1,
@@ -160,6 +161,19 @@ impl Log {
     pub fn has_groups(&self) -> bool {
         let mut proposals = self.entries.iter().filter(|entry| !changes_roster(entry));
         self.views().len() > 1 || proposals.any(|entry| split_entry(&entry.data).0 > 0)
+    }
+
+    /// Returns a digest of everything that has been decided: the roster and the views.
+    pub fn digest(&self) -> u64 {
+        let mut bytes = Vec::new();
+        self.roster.write(&mut bytes);
+        for view in self.views() {
+            bytes.extend(view.epoch.0.to_le_bytes());
+            for node in view.primary.iter().chain(&view.in_sync) {
+                bytes.extend(node.incarnation.0.to_le_bytes());
+            }
+        }
+        derive_id(&bytes)
     }
 
     fn views_as_text(&self) -> String {

@@ -11,12 +11,14 @@
 use std::collections::BTreeMap;
 
 use controlplane::NodeName;
-use controlplane::register::Health;
+use controlplane::register::{Health, Holder, Usage};
 use raft::eraftpb::ConfChange;
 
 use crate::announcement::Announcement;
 use crate::log::Log;
+use crate::recovery::Census;
 use crate::roster::{Roster, derive_id, legacy_id};
+use crate::summary::Summary;
 
 /// Interval between announcements. They also establish the channels before any vote is needed.
 const ANNOUNCE_TICKS: u64 = 25;
@@ -58,12 +60,46 @@ pub(crate) struct Membership {
     /// The last write failed, so this voter takes no part in Raft.
     pub has_failed_disk: bool,
     pub ticks: u64,
+    /// This voter's summary as of the last tick.
+    pub summary: Summary,
 }
 
 impl Membership {
     pub fn new(others: &[NodeName]) -> Membership {
         let peers = others.iter().map(|name| (*name, Peer::default())).collect();
-        Membership { peers, init: false, has_failed_disk: false, ticks: 0 }
+        Membership {
+            peers,
+            init: false,
+            has_failed_disk: false,
+            ticks: 0,
+            summary: Summary::default(),
+        }
+    }
+
+    /// Updates this voter's summary from its state, and from the report of each group's member.
+    pub fn summarize(&mut self, log: &Log, usage: &[Usage]) {
+        let mut epochs = self.summary.epochs;
+        for (highest, view) in epochs.iter_mut().zip(log.views()) {
+            *highest = view.epoch.max(*highest);
+        }
+        for (highest, usage) in epochs.iter_mut().zip(usage) {
+            *highest = usage.epoch.max(*highest);
+        }
+
+        self.summary = Summary {
+            holder: usage.iter().map(|usage| usage.holder).max().unwrap_or(Holder::Nobody),
+            reaches_all: self.connected().count() == self.peers.len(),
+            is_behind: (0..).zip(usage).any(|(group, usage)| usage.epoch > log.view(group).epoch),
+            digest: log.digest(),
+            epochs,
+        };
+    }
+
+    pub fn with_census<T>(&self, log: &Log, examine: impl FnOnce(&Census<'_>) -> T) -> T {
+        let me = log.voters().me();
+        let own = self.announcement(log, me);
+        let announced = [(me, &own)].into_iter().chain(self.connected()).collect();
+        examine(&Census { announced, voters: self.peers.len() + 1 })
     }
 
     /// Records a message. If Raft may process it, returns the sender's ID and the Raft message.
@@ -101,6 +137,7 @@ impl Membership {
             receives: self.was_seen_within(to, UNREACHABLE_TICKS) && !self.has_failed_disk,
             init: self.init,
             has_failed_disk: self.has_failed_disk,
+            summary: Some(self.summary),
         }
     }
 
@@ -110,6 +147,10 @@ impl Membership {
             let (next, state) = (self.announcement(log, *to), self.state_of(log, *to));
             let interval = if state == PeerState::Voting { ANNOUNCE_TICKS } else { RETRY_TICKS };
             let sent = &mut self.peers.entry(*to).or_default().sent;
+            // The summary changes with every view, and is never urgent.
+            if let Some((last, _)) = sent {
+                last.summary = next.summary;
+            }
             if sent.as_ref().is_none_or(|(last, at)| *last != next || self.ticks >= at + interval) {
                 send(*to, &next.encode());
                 *sent = Some((next, self.ticks));
@@ -144,8 +185,14 @@ impl Membership {
         }
     }
 
-    /// Returns the roster of a new register, if this voter is to create one now.
-    pub fn new_roster(&self, log: &Log) -> Option<Roster> {
+    /// Returns the first state of a new register, if this voter is to create one now.
+    pub fn new_register(&self, log: &Log) -> Option<Log> {
+        let roster = self.new_roster(log)?;
+        let epochs = self.with_census(log, |census| census.first_epochs())?;
+        Some(log.with_roster(roster, epochs))
+    }
+
+    fn new_roster(&self, log: &Log) -> Option<Roster> {
         let me = log.voters().me();
         let permits = |(name, peer): (&NodeName, &Peer)| match &peer.announced {
             None => peer.seen_at.is_none(),

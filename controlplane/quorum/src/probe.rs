@@ -69,8 +69,10 @@ pub fn probe_witness(setup: &Setup) -> Result<(), ProbeError> {
             Ok(None) => {}
             Ok(Some([])) => return Err(ProbeError::Outdated(address)),
             Ok(Some(message)) => {
-                let is_blank =
-                    Announcement::split(message).is_some_and(|(it, _)| it.roster.is_blank());
+                let is_blank = Announcement::split(message).is_some_and(|(witness, _)| {
+                    witness.roster.is_blank()
+                        && !witness.summary.is_some_and(|summary| summary.knows_a_view())
+                });
                 return is_blank.then_some(()).ok_or(ProbeError::UsedThere(address));
             }
             Err(rejected) => error = ProbeError::Rejected(address, rejected),

@@ -17,6 +17,7 @@ use tracing::{error, info, warn};
 
 use crate::datagram::{Channel, Key};
 use crate::membership::PeerState;
+use crate::recovery::Obstacle;
 use crate::state_file::{StateError, StateFile};
 use crate::voter::{RaftStatus, Role, Voter, VoterError};
 use crate::voters::Voters;
@@ -72,8 +73,7 @@ pub struct Status {
     pub raft_status: RaftStatus,
     pub peers: Vec<(NodeName, PeerState)>,
     pub datagrams_refused: u64,
-    /// Whether a majority of the voters has been waiting for admission for ten seconds.
-    pub is_majority_new: bool,
+    pub obstacle: Option<Obstacle>,
 }
 
 pub type RegisterThread = Handle<Status, RegisterError>;
@@ -152,8 +152,6 @@ struct Peer {
     /// The last tick at which the voter counted as reachable.
     reachable_at: u64,
     reported_up: bool,
-    /// How long the voter has been waiting for admission.
-    joining_ticks: u64,
 }
 
 struct Driver {
@@ -174,14 +172,13 @@ impl Driver {
             address: *address,
             reachable_at: 0,
             reported_up: false,
-            joining_ticks: 0,
         };
         let peers: Vec<Peer> = setup.peers.iter().map(peer).collect();
         let status = Status {
             raft_status: voter.raft_status(),
             peers: setup.peers.iter().map(|(name, _)| (*name, PeerState::Unreachable)).collect(),
             datagrams_refused: 0,
-            is_majority_new: false,
+            obstacle: None,
         };
         Driver {
             voter,
@@ -232,12 +229,9 @@ impl Driver {
 
     fn tick(&mut self) {
         self.ticks += 1;
-        self.voter.tick();
+        self.voter.tick(&Vec::from_iter(self.channels.iter().map(QuorumChannels::usage)));
         for peer in &mut self.peers {
             let state = self.voter.peer_state(peer.channel.peer());
-            peer.joining_ticks =
-                if state == PeerState::Joining { peer.joining_ticks + 1 } else { 0 };
-
             let reachable = state != PeerState::Unreachable;
             if reachable {
                 peer.reachable_at = self.ticks;
@@ -325,12 +319,11 @@ impl Driver {
 
     fn publish_status(&self) {
         let names = self.peers.iter().map(|peer| peer.channel.peer());
-        let waiting = self.peers.iter().filter(|peer| peer.joining_ticks >= WARNING_TICKS).count();
         let status = Status {
             raft_status: self.voter.raft_status(),
             peers: names.map(|name| (name, self.voter.peer_state(name))).collect(),
             datagrams_refused: self.refused,
-            is_majority_new: 2 * waiting > self.peers.len(),
+            obstacle: self.voter.obstacle(),
         };
         self.status.send_if_modified(|published| {
             let was_leader = published.raft_status.role == Role::Leader;
@@ -340,7 +333,10 @@ impl Driver {
                 info!(event = "register_leader", term, "became the leader of the register voters");
             }
             if status.raft_status.id != published.raft_status.id {
-                warn!("register.state lacked votes that this voter had cast, so it was discarded; rejoining as a new voter");
+                warn!("register.state did not match the other voters' state, so it was discarded; continuing as a new voter");
+            }
+            if let Some(obstacle) = status.obstacle.filter(|_| status.obstacle != published.obstacle) {
+                error!(event = "register_lost", "{obstacle}");
             }
             if status.raft_status.is_member && !published.raft_status.is_member {
                 info!("this voter joined the register");

@@ -14,7 +14,9 @@
 use std::fmt;
 
 use contract::MAX_GROUPS;
-use controlplane::register::{Change, Health, QuorumChannels, QuorumRegister, thread::publish};
+use controlplane::register::{
+    Change, Health, Holder, QuorumChannels, QuorumRegister, Usage, thread::publish,
+};
 use controlplane::{NodeName, View};
 use protobuf::Message as _;
 use raft::eraftpb::{Entry, Message, MessageType};
@@ -24,6 +26,7 @@ use thiserror::Error;
 
 use crate::log::{Log, LogError, entry_data};
 use crate::membership::{Membership, PeerState};
+use crate::recovery::{Obstacle, Recovery};
 use crate::roster::derive_id;
 use crate::voters::Voters;
 
@@ -98,6 +101,7 @@ pub struct Voter {
     last_election: Option<(u8, u64)>,
     retry_ticks: u64,
     membership: Membership,
+    recovery: Recovery,
     /// The ID that this voter takes if its state turns out to be outdated.
     spare_id: u64,
     is_outdated: bool,
@@ -143,6 +147,7 @@ impl Voter {
             last_election: None,
             retry_ticks,
             membership,
+            recovery: Recovery::default(),
             spare_id: derive_id(&id.to_le_bytes()),
             is_outdated: false,
             has_ticked: false,
@@ -158,6 +163,12 @@ impl Voter {
     #[must_use]
     pub fn health(&self) -> Health {
         self.membership.health(self.raft.store())
+    }
+
+    /// Returns what an operator must resolve before the voters can replace a register that has lost its majority.
+    #[must_use]
+    pub fn obstacle(&self) -> Option<Obstacle> {
+        self.recovery.obstacle()
     }
 
     /// # Panics
@@ -221,10 +232,16 @@ impl Voter {
         }
     }
 
-    /// Advances the clock by 10 ms.
-    pub fn tick(&mut self) {
+    /// Advances the clock by 10 ms. `usage` has the report of each group's member, and is empty on a witness.
+    pub fn tick(&mut self, usage: &[Usage]) {
         self.membership.ticks += 1;
         self.has_ticked = true;
+
+        let log = self.raft.store();
+        self.membership.summarize(log, usage);
+        self.membership.with_census(log, |census| self.recovery.tick(census));
+        self.is_outdated |= self.recovery.must_discard() && !log.roster().is_blank();
+
         if self.membership.has_failed_disk {
             return;
         }
@@ -246,10 +263,16 @@ impl Voter {
             !self.membership.has_failed_disk && self.is_plausible(sender, message)
         };
         let Some(message) = message.filter(is_accepted) else { return };
+
         // A leader reports only commits that this voter has confirmed, so the state may be a restored backup.
-        self.is_outdated |= message.get_msg_type() == MessageType::MsgHeartbeat
+        let lacks_commit = message.get_msg_type() == MessageType::MsgHeartbeat
             && message.commit > self.raft.raft.raft_log.last_index();
-        if !self.is_outdated {
+        if lacks_commit {
+            // If a restored majority already serves, that leader must discard its state instead.
+            let is_in_use = self.membership.summary.holder == Holder::ThisNode
+                && self.recovery.was_recently_shared();
+            self.is_outdated |= !is_in_use;
+        } else if !self.is_outdated {
             // An early or late message is not an error, because Raft retransmits.
             let _ignored = self.raft.step(message);
             self.drive_pending();
@@ -278,7 +301,10 @@ impl Voter {
         );
         let empty = message.get_msg_type() == MsgPropose && message.entries.is_empty();
         let addressed = message.to == self.raft.raft.id && message.from == sender;
-        known && addressed && !empty
+        // A follower confirms its own commit index, which may exceed the log of a restored leader.
+        let confirms_too_much = message.get_msg_type() == MsgAppendResponse
+            && message.index > self.raft.raft.raft_log.last_index();
+        known && addressed && !empty && !confirms_too_much
     }
 
     /// Proposes a change on behalf of the local node. The change is retried until any view with its epoch is decided.
@@ -487,13 +513,15 @@ impl Voter {
         if std::mem::take(&mut self.is_outdated) {
             self.replace_state(Log::blank(log.voters().clone(), self.spare_id), disk)?;
             self.spare_id = derive_id(&self.spare_id.to_le_bytes());
-        } else if let Some(roster) = self.membership.new_roster(log) {
-            self.replace_state(log.with_roster(roster), disk)?;
+        } else if let Some(first) = self.membership.new_register(log) {
+            self.replace_state(first, disk)?;
             self.start_election(true);
         } else if raft.state == StateRole::Leader
             && !raft.has_pending_conf()
             // Single steps are safe only once the leader has committed an entry of its own term.
             && raft.commit_to_current_term()
+            // Otherwise, the voters could discard their states and readmit each other in turn.
+            && !self.recovery.expects_to_discard()
             && let Some(step) = self.membership.next_step(log)
         {
             let _retried = self.raft.propose_conf_change(Vec::new(), step);
@@ -504,6 +532,7 @@ impl Voter {
     fn replace_state(&mut self, log: Log, disk: &mut impl Disk) -> Result<(), VoterError> {
         disk.save(&log.encode())?;
         self.raft = start_raft(log)?;
+        self.pending.iter_mut().flatten().for_each(|pending| pending.proposed_in = None);
         Ok(())
     }
 

@@ -14,7 +14,7 @@ use contract::{Epoch, Incarnation, Report};
 
 use crate::events::Event;
 use crate::identity::NodeId;
-use crate::register::{MAX_IN_SYNC, Register};
+use crate::register::{Holder, MAX_IN_SYNC, Register, RegisterKind, Usage};
 
 use super::{Member, Phase};
 
@@ -59,6 +59,26 @@ impl<R: Register> Member<R> {
                 self.peers.expedite_heartbeat(now_us);
             }
         }
+    }
+
+    /// Tells this node's voter what would be lost if the register were replaced.
+    pub(super) fn report_usage(&mut self, now_us: u64) {
+        let peers = self.peers.iter().count();
+        let holder = if !self.state().holds_nothing() {
+            Holder::ThisNode
+        } else if self.peers.reachable(now_us).any(|(_, beat)| !beat.state.holds_nothing()) {
+            Holder::Peer
+        } else if self.peers.reachable(now_us).count() < peers {
+            Holder::Unknown
+        } else {
+            Holder::Nobody
+        };
+
+        // The first register of a pair must continue the pair's view, instead of superseding it.
+        let may_be_of_pair =
+            self.register.is_inherited() || self.register.kind() == RegisterKind::New && peers == 1;
+        let epoch = if may_be_of_pair { Epoch(0) } else { self.register.view().epoch };
+        self.register.set_usage(Usage { holder, epoch });
     }
 
     /// Runs the holder timeout.

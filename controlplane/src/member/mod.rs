@@ -327,6 +327,7 @@ impl<R: Register> Member<R> {
         report: &Report,
         emit: &mut impl FnMut(Path, PeerIndex, &[u8]),
     ) {
+        self.report_usage(now_us);
         self.peers.note_paths(now_us, &mut self.events);
         self.peers.choose_links(now_us, report);
         self.last_poll.directive = self.build_directive(now_us);

@@ -15,6 +15,7 @@ use super::tests::world::{ALL, NAMES, NONE, World};
 use super::tests::{CONFIRMED, OPEN, SWITCHOVER};
 use crate::config::MemberConfig;
 use crate::events::{Event, SpareReason};
+use crate::register::{Holder, Usage};
 use crate::role_command::{Accepted, RoleCommand, RoleCommandError};
 use crate::{Manifest, NodeId, NodeName, Offer};
 
@@ -60,6 +61,28 @@ fn pair_forms_only_after_register_decides() {
     world.register_cut = [false; 3];
     world.run_ms(20);
     assert_eq!(world.roles(), (CONFIRMED, Role::Backup));
+}
+
+#[test]
+fn voter_learns_whether_any_node_may_hold_connections() {
+    let usage = |world: &World, side: usize| world.channels[side].as_ref().unwrap().usage();
+    let mut world = World::formed(3);
+    let epoch = world.decided.epoch;
+    world.register_cut = [true; 3];
+
+    world.start(A, 7);
+    world.start(B, 8);
+    world.run_ms(200);
+    assert_eq!(usage(&world, C).holder, Holder::ThisNode);
+    assert_eq!(usage(&world, A), Usage { holder: Holder::Peer, epoch });
+
+    world.members[C] = None;
+    world.run_ms(1_000);
+    assert_eq!(usage(&world, A).holder, Holder::Unknown);
+
+    world.start(C, 9);
+    world.run_ms(200);
+    assert_eq!(usage(&world, A).holder, Holder::Nobody);
 }
 
 #[test]

@@ -10,6 +10,7 @@ mod fenced;
 mod pair;
 mod quorum;
 pub mod thread;
+mod usage;
 mod view;
 
 use contract::Epoch;
@@ -18,6 +19,7 @@ use crate::message::Heartbeat;
 pub use fenced::{FenceChannels, FencePriority, FenceRequest, FencedRegister};
 pub use pair::PairRegister;
 pub use quorum::{Change, QuorumChannels, QuorumRegister};
+pub use usage::{Holder, Usage};
 pub use view::{MAX_IN_SYNC, View, ViewError};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -164,6 +166,9 @@ pub trait Register {
 
     /// Processes the reachable peers' heartbeats, which connect the learners to the voters.
     fn consult(&mut self, _: &[&Heartbeat]) {}
+
+    /// Reports to this node's voter, if it has one.
+    fn set_usage(&mut self, _: Usage) {}
 }
 
 /// The register selected by the node's configuration.
@@ -252,6 +257,10 @@ impl Register for AnyRegister {
 
     fn consult(&mut self, beats: &[&Heartbeat]) {
         self.inner_mut().consult(beats);
+    }
+
+    fn set_usage(&mut self, usage: Usage) {
+        self.inner_mut().set_usage(usage);
     }
 
     fn inherit(&mut self, view: &View) {

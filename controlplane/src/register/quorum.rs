@@ -4,12 +4,12 @@
 //! never blocks on either.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 
 use contract::Epoch;
 use tokio::sync::{mpsc, watch};
 
-use super::{Health, Observation, Proposal, Register, RegisterKind, View};
+use super::{Health, Observation, Proposal, Register, RegisterKind, Usage, View};
 use crate::message::Heartbeat;
 
 /// Capacity of the channel for proposed changes. A member proposes only one change at a time.
@@ -30,6 +30,7 @@ pub struct QuorumRegister {
     changes: mpsc::Sender<Change>,
     sent: Option<View>,
     health: Arc<AtomicU8>,
+    usage: Arc<AtomicU64>,
     kind: RegisterKind,
     is_declared_new: bool,
     /// Whether `view` is that of a pair, which any decided view replaces.
@@ -47,9 +48,16 @@ pub struct QuorumChannels {
     /// only once and does nothing else in the meantime.
     pub changes: mpsc::Receiver<Change>,
     health: Arc<AtomicU8>,
+    usage: Arc<AtomicU64>,
 }
 
 impl QuorumChannels {
+    /// Returns the member's last report.
+    #[must_use]
+    pub fn usage(&self) -> Usage {
+        Usage::from_bits(self.usage.load(Ordering::Relaxed))
+    }
+
     /// Sets the result of [`Register::health`], which is initially the default.
     pub fn set_health(&self, Health { has_majority, is_redundant, has_failed_disk }: Health) {
         let bits =
@@ -65,18 +73,20 @@ impl QuorumRegister {
         let (views, views_rx) = watch::channel(view.clone());
         let (changes, changes_rx) = mpsc::channel(CHANGE_CAPACITY);
         let health = Arc::default();
+        let usage = Arc::new(AtomicU64::new(Usage::default().to_bits()));
         let register = QuorumRegister {
             view,
             views: views_rx,
             changes,
             sent: None,
             health: Arc::clone(&health),
+            usage: Arc::clone(&usage),
             kind: RegisterKind::Binding,
             is_declared_new: false,
             is_inherited: false,
             learner: None,
         };
-        (register, QuorumChannels { views, changes: changes_rx, health })
+        (register, QuorumChannels { views, changes: changes_rx, health, usage })
     }
 
     /// Creates the register of a *learner*: a node that is not a Raft voter, and so can be added or removed without
@@ -189,6 +199,10 @@ impl Register for QuorumRegister {
                 let _outcome = self.compare_and_set(next.epoch.previous(), &next);
             }
         }
+    }
+
+    fn set_usage(&mut self, usage: Usage) {
+        self.usage.store(usage.to_bits(), Ordering::Relaxed);
     }
 
     fn health(&self) -> Health {

@@ -177,7 +177,8 @@ impl Trio {
         let Some(voter) = &mut self.voters[index] else { return };
         if now_us >= self.next_tick_us[index] {
             self.next_tick_us[index] = now_us + self.tick_us[index];
-            voter.tick();
+            let channels = self.channels.get(index).and_then(Option::as_ref);
+            voter.tick(channels.map(QuorumChannels::usage).as_slice());
             self.has_work[index] = true;
         }
         let channels = self.channels.get_mut(index).and_then(Option::as_mut);

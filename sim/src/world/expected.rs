@@ -29,6 +29,7 @@ const EFFECTS: &[(&str, &[&str])] = &[
             "a node followed the primary",
             "a switchover converted the state",
             "a voter lost its disk",
+            "a lost majority recovered",
             "a pair gained a witness",
         ],
     ),

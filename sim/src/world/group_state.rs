@@ -349,7 +349,7 @@ impl World {
         Ok(())
     }
 
-    fn mark_lost(&mut self, group: usize, excuse: Excuse) {
+    pub(super) fn mark_lost(&mut self, group: usize, excuse: Excuse) {
         self.groups[group].excuse = Some((excuse, self.now_ns));
         self.trace.note(self.now_ns, format_args!("group {group} may be lost: {}", excuse.name()));
     }

@@ -33,14 +33,7 @@ impl World {
             self.run_until(at_ns)?;
             self.start_node(index, None);
         }
-        let copies = self.plan.machines[0].member.copies.map_or(self.nodes.len(), usize::from);
-        let is_formed = |world: &World, group| {
-            let roles = || world.nodes.iter().filter_map(|node| node.process.as_ref());
-            let count = |wanted| roles().filter(|process| process.role(group) == wanted).count();
-            let serves = count(Role::Primary(GateMode::Confirmed)) == 1;
-            serves && count(Role::Backup) == copies - 1
-        };
-        while !self.plan.groups().all(|group| is_formed(self, group)) {
+        while !self.is_formed() {
             if self.now_ns > FORMATION_TIMEOUT_NS {
                 return Err("cluster did not form in time".to_owned());
             }
@@ -54,6 +47,16 @@ impl World {
         }
         self.trace.note(self.now_ns, "cluster formed");
         Ok(())
+    }
+
+    /// Returns whether every group has a primary and all of its backups.
+    pub(super) fn is_formed(&self) -> bool {
+        let copies = self.plan.machines[0].member.copies.map_or(self.nodes.len(), usize::from);
+        self.plan.groups().all(|group| {
+            let count =
+                |role| self.processes().filter(|(_, process)| process.role(group) == role).count();
+            count(Role::Primary(GateMode::Confirmed)) == 1 && count(Role::Backup) == copies - 1
+        })
     }
 
     /// Starts a node with its file, or with the configuration that has replaced that file.

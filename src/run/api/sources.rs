@@ -214,8 +214,14 @@ impl Sources {
 impl AdminSource for Sources {
     fn status(&self) -> Result<Status, Unavailable> {
         let mut members = self.members()?;
+        let register = self.register.as_ref().map(register::Handle::status);
         for member in &mut members {
             self.describe_pending_reload(member);
+            // Whatever else the member is waiting for, only this remedy helps.
+            if let Some(problem) = register.as_ref().and_then(admin::RegisterStatus::lost_majority)
+            {
+                member.reason = Some(problem.into());
+            }
         }
 
         let summaries = self.summaries()?;
@@ -251,7 +257,7 @@ impl AdminSource for Sources {
                 .map(|totals| self.configs.certificates.status(totals)),
             link: link(&summaries, now_us),
             handover: handover(&summaries),
-            register: self.register.as_ref().map(register::Handle::status),
+            register,
             networks: networks::status(&loaded.config, &ports, members[0].network_outcomes),
             ports,
             fast_path: self

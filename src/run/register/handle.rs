@@ -51,6 +51,7 @@ fn voting(voter: &quorum::thread::Status) -> VotingStatus {
         others: voter.peers.iter().map(other).collect(),
         datagrams_refused: voter.datagrams_refused,
         state_version: state.state_version,
+        problem: voter.obstacle.map(|obstacle| obstacle.to_string()),
     }
 }
 
@@ -60,11 +61,10 @@ fn problem(peer: PeerState, voter: &quorum::thread::Status) -> Option<&'static s
         PeerState::FailedDisk => "it cannot write register.state; repair its disk",
         PeerState::OneWay => "it does not receive this node's messages; check its firewall",
         PeerState::Joining if !voter.raft_status.is_member => "this node does not vote yet",
-        PeerState::Joining if voter.is_majority_new => {
-            "a majority of the voters is new; if this lasts, stop all voters and delete their register.state"
-        }
         PeerState::Joining => "it votes once a majority of the voters has admitted it",
-        PeerState::Foreign => "it belongs to another register; delete the outdated register.state",
+        PeerState::Foreign => {
+            "it belongs to another register; this resolves itself once all voters are running and upgraded"
+        }
         PeerState::Outdated => "it cannot vote with its release; upgrade it",
     })
 }

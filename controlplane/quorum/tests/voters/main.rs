@@ -6,12 +6,13 @@
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod membership;
+mod recovery;
 
 use std::collections::BTreeMap;
 use std::io;
 
 use contract::{Epoch, Incarnation};
-use controlplane::register::Change;
+use controlplane::register::{Change, Usage};
 use controlplane::{NodeId, NodeName, View};
 use quorum::{Disk, Role, Voter, Voters};
 use random::Random;
@@ -69,6 +70,10 @@ struct World {
     decided: BTreeMap<(u8, Epoch), View>,
     /// The group that `propose` and `has_view` operate on.
     group: u8,
+    /// What the first group's members report on the nodes `a` and `b`.
+    usage: [Usage; 2],
+    /// Whether voters were restored from backups, and can therefore decide an epoch again.
+    may_fork: bool,
 }
 
 impl World {
@@ -90,6 +95,8 @@ impl World {
             starts: 0,
             decided: BTreeMap::new(),
             group: 0,
+            usage: Default::default(),
+            may_fork: false,
         };
         for index in 0..3 {
             world.disks[index].durable = Some(voters(index, witness).legacy_state());
@@ -123,7 +130,7 @@ impl World {
                 if let Some(voter) = &mut self.voters[index]
                     && (self.now_ms + index as u64).is_multiple_of(10)
                 {
-                    voter.tick();
+                    voter.tick(self.usage.get(index..=index).unwrap_or_default());
                 }
                 self.process_ready(index);
             }
@@ -153,7 +160,9 @@ impl World {
             for group in 0..3 {
                 let view = voter.view(group);
                 let first = self.decided.entry((group, view.epoch)).or_insert_with(|| view.clone());
-                assert_eq!(first, view, "two different views were decided for one epoch");
+                if !self.may_fork {
+                    assert_eq!(first, view, "two different views were decided for one epoch");
+                }
             }
         } else {
             self.voters[index] = None;

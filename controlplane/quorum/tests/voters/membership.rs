@@ -5,16 +5,16 @@ use quorum::PeerState;
 use super::*;
 
 impl World {
-    fn voter(&mut self, index: usize) -> &mut Voter {
+    pub(super) fn voter(&mut self, index: usize) -> &mut Voter {
         self.voters[index].as_mut().unwrap()
     }
 
-    fn replace(&mut self, index: usize) {
+    pub(super) fn replace(&mut self, index: usize) {
         self.disks[index] = SimDisk::default();
         self.start(index);
     }
 
-    fn replace_all(&mut self) {
+    pub(super) fn replace_all(&mut self) {
         (0..3).for_each(|index| self.replace(index));
         self.decided.clear();
     }
@@ -24,7 +24,7 @@ impl World {
     }
 
     /// Repairs all faults, and checks that each node can then change the view without the other.
-    fn assert_recovers(&mut self) {
+    pub(super) fn assert_recovers(&mut self) {
         for (survivor, lost) in [(A, B), (B, A)] {
             self.heal();
             self.run_ms(2_500);
@@ -95,7 +95,7 @@ fn majority_creates_a_register_only_if_it_is_declared_new() {
 }
 
 #[test]
-fn blank_majority_creates_no_second_register() {
+fn blank_majority_creates_no_second_register_while_a_node_may_hold_connections() {
     let mut world = World::new(0);
     for index in [A, B] {
         world.replace(index);
@@ -117,7 +117,7 @@ fn voter_restored_from_a_backup_rejoins_under_a_new_id() {
 }
 
 #[test]
-fn voter_of_another_register_is_not_admitted() {
+fn voter_of_another_register_is_admitted_only_after_discarding_its_state() {
     let mut world = World::new(0);
     let foreign = world.disks[B].clone();
     world.replace_all();
@@ -127,4 +127,5 @@ fn voter_of_another_register_is_not_admitted() {
     world.run_ms(3_000);
     assert_eq!(world.voter(A).peer_state(name(B)), PeerState::Foreign);
     assert!(!world.voter(A).health().is_redundant);
+    world.assert_recovers();
 }

@@ -38,6 +38,8 @@ impl Disk for MemoryDisk {
 struct Machine {
     name: NodeName,
     disk: MemoryDisk,
+    /// The disk as it was when the voter first knew a view.
+    backup: Option<Vec<u8>>,
     /// Whether the disk starts with the state of a release before 0.4.0.
     is_legacy: bool,
     /// Whether the register counted the voter's votes when it last ran.
@@ -85,6 +87,7 @@ impl Raft {
         let machine = |name| Machine {
             name: NodeName::new(name).expect("the voter names should be valid"),
             disk: MemoryDisk::default(),
+            backup: None,
             is_legacy,
             is_member: false,
             voter: None,
@@ -146,9 +149,16 @@ impl Raft {
         let remaining = members - usize::from(self.machines[index].is_member);
         let can_erase = remaining > self.machines.len() / 2;
         if can_erase {
-            (self.machines[index].disk.saved, self.machines[index].is_member) = (None, false);
+            self.replace_disk(index, false);
         }
         can_erase
+    }
+
+    /// Gives a voter an empty disk, or its backup. The caller stops the voter.
+    pub fn replace_disk(&mut self, index: usize, has_backup: bool) {
+        let machine = &mut self.machines[index];
+        machine.disk.saved = machine.backup.clone().filter(|_| has_backup);
+        machine.is_member = false;
     }
 
     pub fn is_complete(&self) -> bool {
@@ -225,7 +235,7 @@ impl Raft {
                 }
             }
             if ticks {
-                voter.tick();
+                voter.tick(&Vec::from_iter(machine.channels.iter().map(QuorumChannels::usage)));
             }
             if has_work {
                 self.act(now_ns, index);
@@ -268,6 +278,9 @@ impl Raft {
             if view.epoch > decided.epoch {
                 decided.clone_from(view);
             }
+        }
+        if machine.backup.is_none() && voter.view(0).primary.is_some() {
+            machine.backup.clone_from(&machine.disk.saved);
         }
         voter.publish(&machine.channels);
         machine.is_member = voter.raft_status().is_member;
