@@ -20,8 +20,8 @@
 //! - in-sync sets of more than two nodes, except in [`Majority`];
 //! - differing configurations, manifests, drains, and an operator declaring that an incarnation has ended.
 //!
-//! Separate models cover creating a register and replacing a voter ([`Voters`]), adding a witness ([`Witness`]), and
-//! routed mode ([`Leases`]).
+//! Separate models cover creating a register and replacing a voter ([`Voters`]), losing a majority of the voters
+//! ([`Recovery`]), adding a witness ([`Witness`]), and routed mode ([`Leases`]).
 //!
 //! Start reading at `cluster.rs`, then `member.rs` (phase transitions) and `log.rs` (the gate).
 
@@ -35,6 +35,7 @@ mod mutant;
 mod pair;
 mod properties;
 mod quorum;
+mod recovery;
 mod state;
 mod voters;
 mod witness;
@@ -44,6 +45,7 @@ pub use leases::{Leases, LeasesMutant};
 pub use majority::{Majority, MajorityMutant};
 pub use member::Decision;
 pub use mutant::Mutant;
+pub use recovery::{Recovery, RecoveryMutant};
 pub use state::World;
 pub use voters::{Voters, VotersMutant};
 pub use witness::{Leftover, Witness, WitnessMutant};

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, Parser, Subcommand};
 use controlplane_model::{
-    Cluster, Faults, InitialState, Kind, Majority, MajorityMutant, Mismatch, Mutant, Voters,
-    Witness,
+    Cluster, Faults, InitialState, Kind, Majority, MajorityMutant, Mismatch, Mutant, Recovery,
+    Voters, Witness,
 };
 use stateright::{Checker, Expectation, HasDiscoveries, Model, Path};
 
@@ -35,6 +35,8 @@ enum Command {
     Majority(MajorityBounds),
     /// Check three voters that create a register and replace lost disks.
     Voters(Voters),
+    /// Check a register whose voters are rebuilt or restored from backups.
+    Recovery(Recovery),
     /// Check a running pair that gains a witness.
     Witness(Witness),
 }
@@ -105,6 +107,7 @@ fn main() {
         Command::Pair(bounds) => explore(cluster(Kind::Pair, &bounds), threads, seconds),
         Command::Fenced(bounds) => explore(cluster(Kind::Fenced, &bounds), threads, seconds),
         Command::Voters(model) => explore(model, threads, seconds),
+        Command::Recovery(model) => explore(model, threads, seconds),
         Command::Witness(model) => explore(model, threads, seconds),
         Command::Majority(bounds) => {
             let MajorityBounds { nodes, in_sync, plant, crashes, inputs, epochs } = bounds;

@@ -10,7 +10,8 @@ use std::hash::Hash;
 
 use controlplane_model::{
     Action, Cluster, Decision, Faults, InitialState, Kind, Leases, LeasesMutant, Leftover,
-    Majority, MajorityMutant, Mismatch, Mutant, Voters, VotersMutant, Witness, WitnessMutant,
+    Majority, MajorityMutant, Mismatch, Mutant, Recovery, RecoveryMutant, Voters, VotersMutant,
+    Witness, WitnessMutant,
 };
 use stateright::{Checker, Expectation, HasDiscoveries, Model};
 
@@ -170,6 +171,30 @@ const VOTERS_MUTANTS: [(VotersMutant, Voters, &str); 5] = [
     (VotersMutant::MajorityCreates, CREATING, ONE_REGISTER),
     (VotersMutant::AnyVoterCreates, CREATING, ONE_REGISTER),
     (VotersMutant::BlankAbstains, CREATING, RECOVERS),
+];
+
+// Bounds and mutants of losing a majority of the voters.
+const REBUILT: Recovery =
+    Recovery { disk_losses: 2, crashes: 0, delays: 0, early_timeouts: 0, views: 1, mutant: None };
+const IMPATIENT: Recovery = Recovery { disk_losses: 1, early_timeouts: 2, ..REBUILT };
+const DELAYED: Recovery = Recovery { delays: 1, ..REBUILT };
+
+const RECOVERY_BOUNDS: [Recovery; 5] = [
+    Recovery { crashes: 1, ..REBUILT },
+    Recovery { views: 2, ..REBUILT },
+    Recovery { disk_losses: 3, ..REBUILT },
+    IMPATIENT,
+    DELAYED,
+];
+const RECOVERY_MUTANTS: [(RecoveryMutant, Recovery, &str); 8] = [
+    (RecoveryMutant::AlwaysAdmits, REBUILT, "the cluster recovers"),
+    (RecoveryMutant::IgnoresAbsentVoter, REBUILT, "a single loss needs no new register"),
+    (RecoveryMutant::DiscardsDespiteHolder, IMPATIENT, "a holder keeps its majority"),
+    (RecoveryMutant::CreatesDespiteHolder, REBUILT, "a new register deposes no holder"),
+    (RecoveryMutant::IgnoresLearner, REBUILT, "a new register deposes no holder"),
+    (RecoveryMutant::SkipsNoEpoch, DELAYED, "a new register supersedes every primary"),
+    (RecoveryMutant::MinorityPersists, REBUILT, "the cluster recovers"),
+    (RecoveryMutant::IgnoresNewerView, REBUILT, "the cluster recovers"),
 ];
 
 // Bounds and mutants of adding a witness.
@@ -367,7 +392,20 @@ fn voters_mutants_are_detected() {
     }
 }
 
-/// A known limitation: the creator of the other register is excluded until an operator deletes its state.
+#[test]
+fn recovery_satisfies_all_properties() {
+    assert_properties_hold(RECOVERY_BOUNDS.map(check));
+}
+
+#[test]
+fn recovery_mutants_are_detected() {
+    for (mutant, model, property) in RECOVERY_MUTANTS {
+        let model = Recovery { mutant: Some(mutant), ..model };
+        assert!(violates(model, property), "{mutant:?} was not detected");
+    }
+}
+
+/// The creator of the other register is excluded until it discards its state, which [`Recovery`] covers.
 #[test]
 fn voters_with_init_can_create_two_registers_of_which_one_decides() {
     assert!(violates(DECLARED_NEW, ONE_REGISTER));
