@@ -240,7 +240,12 @@ fn rolling_restart_adds_the_first_tls_service() {
     lab.run_with(&[("LAB_EDIT", "/^tls_.*_file/d")], &["start"]);
     let clients = [echo_client(&lab, "client", &format!("TCP:{VIP}:7"))];
     Scenario::new(&lab, &clients).await_progress();
-    restart(&lab, &["a", "b"], "");
+    restart(&lab, &["a"], "");
+    wait_for("the advice to restart the other node", 30, || {
+        let status = lab.try_holdfast("status", "a", &[]).stdout;
+        String::from_utf8_lossy(&status).contains("run `systemctl restart holdfast` there")
+    });
+    restart(&lab, &["b"], "");
     await_change(&lab);
     lab.sh("echo new | socat -t 5 - OPENSSL:$VIP:7007,verify=0 | grep new");
     verify(&lab, &clients);

@@ -34,6 +34,8 @@ pub struct Offer {
     pub source: Option<Manifest>,
     /// Whether the log cannot carry the change.
     pub needs_switchover: bool,
+    /// Whether a peer may be able to load it only by a restart.
+    pub needs_restart: bool,
     /// Why the offer cannot take effect. It is then only shown in the status.
     pub refusal: Option<String>,
 }
@@ -43,7 +45,15 @@ impl Offer {
     #[must_use]
     pub fn new(config: Manifest, content: Manifest) -> Offer {
         let older = Vec::new();
-        Offer { config, content, older, source: None, needs_switchover: false, refusal: None }
+        Offer {
+            config,
+            content,
+            older,
+            source: None,
+            needs_switchover: false,
+            needs_restart: false,
+            refusal: None,
+        }
     }
 
     #[must_use]

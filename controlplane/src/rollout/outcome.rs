@@ -101,6 +101,10 @@ impl Rollout {
             && entry.generation <= self.history.version().generation;
         match cluster.awaited_peers(entry, is_outdated) {
             Ok(peers) if peers.is_empty() => Outcome::Applying,
+            Ok(peers) if entry.offer.needs_restart && !is_outdated => Outcome::Waiting(format!(
+                "waiting for {} to load the same configuration; run `systemctl restart holdfast` there",
+                peers.join(" and ")
+            )),
             Ok(peers) => Outcome::waiting_for(&peers, is_outdated),
             Err(obstacle) => Outcome::Blocked(obstacle),
         }

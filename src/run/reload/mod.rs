@@ -384,8 +384,11 @@ impl ConfigStore {
         };
         let changes = changes::between(&current.config, &config);
         let effect = changes.iter().map(|change| change.effect).max().unwrap_or(Effect::Reload);
-        let mut offer =
-            Offer { needs_switchover: effect > Effect::Reload, ..config.offer(&content) };
+        let mut offer = Offer {
+            needs_switchover: effect > Effect::Reload,
+            needs_restart: current.config.cluster.tls.is_empty() && !config.cluster.tls.is_empty(),
+            ..config.offer(&content)
+        };
         let settings = match effect > Effect::Switchover {
             true => Vec::new(),
             false => self.revisions(&config, &content, offer.number()),
