@@ -142,6 +142,13 @@ fn leave(client: &AdminClient, timeout: Duration, has_begun: &mut bool) -> anyho
         let status = client.status().map_err(|error| status::failure(&error))?;
         let member = &status.member;
         let waited = started.elapsed();
+        if member.state.holds_service()
+            && status.register.iter().any(|register| register.lost_majority().is_some())
+        {
+            bail!(
+                "cannot drain the node, because a majority of the voters lost their state; see `holdfast status`"
+            );
+        }
 
         match outcome {
             Ok(_) if member.drained && member.state == NodeState::Spare => return Ok(()),
