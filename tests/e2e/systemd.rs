@@ -76,12 +76,16 @@ impl Drop for Systemd<'_> {
 #[ignore = "needs systemd and a writable control group"]
 fn restart_during_a_reload_keeps_the_connections() {
     let lab = crate::host::up(&["--register", "raft"]).with_slow_detection();
-    let services = services(&lab);
+    // The checks need the unit's capabilities in order to change their user.
+    let lab = lab.set("LAB_EDIT", r"s|^lone_start_ms.*|&\ncheck_directory = '/usr/bin'|");
+    let checked = "[[cluster.pool]]\ncheck = 'command'\ncheck_command = 'true'\n";
+    let services = services(&lab).replace("[[cluster.pool]]\n", checked);
     let lab = lab.serving(services);
     lab.terminate("a");
     let systemd = Systemd::start(&lab);
     systemd.succeed("start holdfast");
     lab.settle();
+    lab.await_backends("");
     lab.holdfast("switchover", "b", &["--wait"]);
     let clients = connect(&lab, false);
 
