@@ -26,6 +26,7 @@ use crate::idle::waker::{Waker, WakingSender};
 use crate::io::classify::{Local, MAX_OWN, MAX_VIPS};
 use crate::io::port::Port;
 use crate::io::rings::Rings;
+use crate::io::syns::SynSample;
 use crate::io::{Io, Limits, MAIN_WORKER, Ports};
 use crate::latency::Recorder;
 use crate::layout::Layout;
@@ -167,6 +168,7 @@ pub fn build_on<N: Nic, S: ControlPlane>(
             held: HeldSegments::new(),
             counters: Counters::default(),
             frame_loss: frame_loss.clone(),
+            syns: SynSample::new(),
             recorder: Recorder::new(layout.groups),
             events: Events::new(index, event_sender.clone(), end_sender.clone()),
         };

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use arrayvec::ArrayVec;
 use crossbeam::channel::{Receiver, Sender, bounded};
-use engine::addr::{Addr, Endpoint};
+use engine::addr::{Addr, Endpoint, Flow};
 use engine::counters::Stats;
 use engine::guard::GuardCounters;
 use engine::pool::{BackendCounts, PoolCounts};
@@ -25,6 +25,7 @@ use crate::capture::Tap;
 use crate::checks::Finding;
 use crate::counters::Counters;
 use crate::io::conflict::ConflictingHost;
+pub use crate::io::syns::ReceivedSyn;
 use crate::latency::Latency;
 use crate::revision::Revision;
 
@@ -37,6 +38,10 @@ pub enum Query {
     Summary(Sender<Summary>),
     /// Requests up to [`CONNECTIONS_PER_CHUNK`] connections, starting at the given cursor.
     Connections(ListCursor, Sender<ConnectionsChunk>),
+    /// Like [`Query::Connections`], but requests only the flows of the connected clients.
+    Clients(ListCursor, Sender<ClientsChunk>),
+    /// Requests the sample of all groups' new connections, and starts the next one.
+    Traffic(Sender<TrafficSample>),
     Latency(AfterReading, Sender<LatencySummary>),
     /// Replaces the log's encryption keys. An unencrypted log remains unencrypted.
     Keys(KeyRing, Sender<()>),
@@ -116,6 +121,20 @@ pub struct ConnectionsChunk {
     pub forwarded: Vec<(u16, ListedForwarded)>,
     /// The start of the next chunk, or `None` if this is the last chunk.
     pub next: Option<ListCursor>,
+}
+
+#[derive(Clone, Debug)]
+pub struct ClientsChunk {
+    pub flows: Vec<Flow>,
+    /// The start of the next chunk, or `None` if this is the last chunk.
+    pub next: Option<ListCursor>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct TrafficSample {
+    pub syns: Vec<ReceivedSyn>,
+    /// The backends of each pool in the worker's first shard.
+    pub backends: Vec<Vec<BackendCounts>>,
 }
 
 #[derive(Clone, Debug)]

@@ -1,5 +1,6 @@
 //! Handles queries about a worker's state, from the admin thread and from tests that drive the poll loop directly.
 
+mod clients;
 mod forwarded;
 
 use engine::shard::{ConnectionId, ConnectionInfo, Shard};
@@ -12,6 +13,7 @@ use crate::nic::Nic;
 use crate::query::{
     AfterReading, CONNECTIONS_PER_CHUNK, ConnectionsChunk, LatencySummary, ListCursor,
     ListedConnection, Query, RemovedSummary, ServiceSummary, SessionSummary, ShardSummary, Summary,
+    TrafficSample,
 };
 use crate::replica::shards::{Shards, Slot};
 use crate::replica::{Fault, apply_log};
@@ -27,6 +29,10 @@ impl<N: Nic> Group<N> {
                 Query::Connections(index, reply_to) => {
                     drop(reply_to.try_send(self.connections(index, now_us)));
                 }
+                Query::Clients(cursor, reply_to) => {
+                    drop(reply_to.try_send(clients::chunk(&self.replica.shards.slots, cursor)));
+                }
+                Query::Traffic(reply_to) => drop(reply_to.try_send(self.traffic(io))),
                 Query::Latency(after, reply_to) => {
                     drop(reply_to.try_send(Self::read_latency(after, now_us, io)))
                 }
@@ -76,6 +82,11 @@ impl<N: Nic> Group<N> {
                 }
             }
         }
+    }
+
+    fn traffic(&self, io: &mut Io<N>) -> TrafficSample {
+        let pools = self.shards().take(1).flat_map(Shard::backends);
+        TrafficSample { syns: io.syns.take(), backends: pools.map(Iterator::collect).collect() }
     }
 
     fn read_latency(after: AfterReading, now_us: u64, io: &mut Io<N>) -> LatencySummary {

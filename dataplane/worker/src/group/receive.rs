@@ -245,7 +245,16 @@ impl<N: Nic> Group<N> {
         strip_priority(&mut frame);
 
         let replica = &mut self.replica;
-        match classify(frame.bytes(), checksum, &io.ports.at(path).local) {
+        let class = classify(frame.bytes(), checksum, &io.ports.at(path).local);
+        // A frame that a peer has passed on is addressed to the node, and has not crossed this host.
+        if let Class::Segment { is_syn: true, hash, ref packet, .. } = class
+            && io.syns.is_open()
+            && (replica.routed.is_none() || is_addressed_to(&frame, replica.ownership.vmac))
+        {
+            io.syns.record(&frame.bytes()[packet.clone()], hash, replica.ownership.serves());
+        }
+
+        match class {
             Class::Drop(reason) => reason.count(&mut io.counters),
             Class::Arp(packet) => io.handle_arp(&mut replica.ownership, now_us, path, &packet),
             Class::Neighbor { from, service, message } => {
@@ -287,7 +296,7 @@ impl<N: Nic> Group<N> {
             }
 
             Class::ToNode { flow, packet } => self.monitor.receive(&flow, packet, frame, io),
-            Class::Segment { hash, port, packet } => {
+            Class::Segment { hash, port, packet, .. } => {
                 frame.truncate(packet.end);
                 if !replica.ownership.serves() {
                     replica.receive_while_inactive(now_us, hash, port, frame, io);

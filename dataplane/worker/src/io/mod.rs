@@ -17,6 +17,7 @@ pub(crate) mod port;
 pub(crate) mod responses;
 pub(crate) mod rings;
 pub(crate) mod steer;
+pub(crate) mod syns;
 
 use std::sync::Arc;
 
@@ -40,6 +41,7 @@ pub(crate) use self::ownership::{Claim, Ownership};
 use self::pacer::Pacer;
 use self::port::Port;
 use self::rings::{Handoff, Rings};
+use self::syns::SynSample;
 
 /// The worker that runs the control plane.
 pub(crate) const MAIN_WORKER: u16 = 0;
@@ -73,6 +75,7 @@ pub(crate) struct Io<N: Nic> {
     pub held: HeldSegments<N::Frame>,
     pub counters: Counters,
     pub frame_loss: FrameLoss,
+    pub syns: SynSample,
     pub recorder: Recorder,
     pub events: Events,
 }

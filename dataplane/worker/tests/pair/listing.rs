@@ -1,8 +1,10 @@
 //! Tests connection listings.
 
+use std::collections::BTreeSet;
+
 use engine::addr::{Addr, Endpoint};
 use engine::tcp::State;
-use worker::query::{ListCursor, ListedConnection, Query};
+use worker::query::{CONNECTIONS_PER_CHUNK, ListCursor, ListedConnection, Query};
 
 use crate::client::Workload;
 use crate::world::{World, relay_config};
@@ -51,4 +53,46 @@ fn relayed_connection_is_one_row_with_both_legs() {
         ];
         assert_eq!(legs.collect::<Vec<_>>(), expected, "node {node}");
     }
+}
+
+#[test]
+fn clients_are_listed_in_chunks() {
+    const CLIENTS: usize = CONNECTIONS_PER_CHUNK + 10;
+    let mut config = relay_config("back", &[99], 9);
+    config.max_connections = 1024;
+    let mut world = World::with(36, 1, [1, 1], &config);
+    for _ in 0..CLIENTS {
+        world.start(0, Workload::Idle(10));
+        world.run_for(200);
+    }
+    world.run_for(20_000);
+
+    for node in [0, 1] {
+        let mut ports = BTreeSet::new();
+        let mut next = Some(ListCursor::default());
+        while let Some(cursor) = next {
+            let chunk = world.query(node, |to| Query::Clients(cursor, to)).remove(0);
+            assert!(chunk.flows.len() <= CONNECTIONS_PER_CHUNK);
+            ports.extend(chunk.flows.iter().map(|flow| flow.remote.port));
+            next = chunk.next;
+        }
+        let rows = listing(&mut world, node);
+        assert_eq!(ports, rows.iter().map(|row| row.client.flow.remote.port).collect());
+        assert!(ports.len() > CONNECTIONS_PER_CHUNK, "node {node}");
+    }
+}
+
+#[test]
+fn only_new_connections_through_this_node_count_as_traffic() {
+    let syns = |world: &mut World| {
+        world.run_for(20_000);
+        [0, 1].map(|node| world.query(node, Query::Traffic).remove(0).syns.len())
+    };
+    let mut world = World::with(37, 1, [1, 1], &relay_config("back", &[99], 9));
+    assert_eq!(syns(&mut world), [0, 0]);
+
+    world.start(0, Workload::Idle(1000));
+    assert_eq!(syns(&mut world), [1, 0]);
+    world.clients[0].wake();
+    assert_eq!(syns(&mut world), [0, 0]);
 }
