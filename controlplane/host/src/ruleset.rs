@@ -43,6 +43,9 @@ pub fn build(
         if allows(Feature::Probes) {
             probes += &probe_chains(plan);
         }
+        if allows(Feature::ProbeIsolation) {
+            probes += &probe_isolation(plan);
+        }
         if allows(Feature::HopLimit) {
             rules.limit_late_packets(plan, &uplinks);
         }
@@ -244,6 +247,29 @@ fn probe_chains(plan: &Plan) -> String {
         )
     };
     chains.map(chain).concat()
+}
+
+/// Returns the chains that keep a probe from affecting a real connection with the same addresses and ports.
+fn probe_isolation(plan: &Plan) -> String {
+    let Some(tag) = plan.probe_tag else { return String::new() };
+    let port = plan.port;
+    let (sequence, ack) = ((tag >> 32) as u32, tag as u32);
+
+    // Just before conntrack, a packet is `invalid` unless it is exempt from tracking.
+    let zone =
+        format!("tcp sequence {sequence} tcp ackseq {ack} ct state invalid ct zone set {port}");
+    // A firewall that rejects a probe sends a RST, or an ICMP error that quotes the tag.
+    let rejections = format!(
+        "tcp flags rst tcp sequence {ack} drop\n\
+         tcp flags rst tcp ackseq {} drop\n\
+         meta l4proto icmp @th,256,64 {tag} drop\n\
+         meta l4proto ipv6-icmp @th,416,64 {tag} drop",
+        sequence.wrapping_add(1)
+    );
+    format!(
+        "chain separate_probes_{port} {{ type filter hook prerouting priority -201;\n{zone}\n}}\n\
+         chain rejected_probes_{port} {{ type filter hook output priority raw;\n{rejections}\n}}\n"
+    )
 }
 
 /// The result of [`interface_sets`].

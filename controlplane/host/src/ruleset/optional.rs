@@ -17,13 +17,14 @@ pub enum Feature {
     FixedSources,
     NoTracking,
     Probes,
+    ProbeIsolation,
 }
 
 /// The features that the host refuses, each with a warning for the operator.
 pub type Refused = BTreeMap<Feature, String>;
 
 /// Each feature, with its purpose and the consequence of its absence.
-const FEATURES: [(Feature, &str); 6] = [
+const FEATURES: [(Feature, &str); 7] = [
     (
         Feature::HopLimit,
         "mark late packets, so those can pass between the hosts until their TTL expires",
@@ -45,6 +46,10 @@ const FEATURES: [(Feature, &str); 6] = [
         "exempt the VIPs from conntrack, so a firewall must accept their invalid packets",
     ),
     (Feature::Probes, "capture the path probes, so the node sends none"),
+    (
+        Feature::ProbeIsolation,
+        "isolate the path probes, so a tracked connection with port 61999 can make them fail",
+    ),
 ];
 
 /// Finds the features that the host refuses, without changing it. Fails if it refuses the essential rules too.
