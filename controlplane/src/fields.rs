@@ -6,6 +6,7 @@
 use contract::{Epoch, Outcomes};
 use serde::{Deserialize, Serialize};
 
+use crate::fitness::clients::Sample;
 use crate::fitness::{Faults, Fitness};
 use crate::identity::NodeId;
 use crate::message::codec::{Reader, Writer};
@@ -19,6 +20,7 @@ const FITNESS: u8 = 5;
 const ROUTING: u8 = 6;
 const RELAYS: u8 = 7;
 const PROPOSAL: u8 = 8;
+const PATHS: u8 = 12;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Fields {
@@ -32,6 +34,7 @@ pub struct Fields {
     /// See [`PeerLog::revision`](contract::PeerLog::revision).
     pub log_revision: u8,
     pub fitness: Fitness,
+    pub clients: Sample,
     /// Present in routed mode.
     pub routing: Option<RoutingState>,
     /// The sender can pass a learner's proposal to the register.
@@ -160,14 +163,24 @@ impl Fields {
         );
         field(RESTART, &[&[self.restart as u8]]);
         field(LOG_REVISION, &[&[self.log_revision]]);
-        let masks = self
-            .fitness
-            .outcomes
+
+        // Release 0.5.0 tests the services and clients with other addresses, so their places stay empty.
+        let [services, backends, mtu, checks, register, networks] = self.fitness.outcomes;
+        let empty = Outcomes::default();
+        let masks = [empty, backends, mtu, empty, checks, register, networks]
             .map(|outcomes| [outcomes.failed, outcomes.passed].map(u32::to_le_bytes));
         field(
             FITNESS,
             &[&self.fitness.faults.0.to_le_bytes(), masks.as_flattened().as_flattened()],
         );
+        if services != empty || self.clients != Sample::default() {
+            let mut out = Writer(Default::default());
+            out.u32(services.failed);
+            out.u32(services.passed);
+            self.clients.write(&mut out);
+            field(PATHS, &[&out.0]);
+        }
+
         if let Some(routing) = self.routing {
             let RoutingState { grants, forwards, announces, attracts, awaits_lease, sessions } =
                 routing;
@@ -219,6 +232,12 @@ impl Fields {
             }
             LOG_REVISION => self.log_revision = *value.first()?,
             FITNESS => read_fitness(value, &mut self.fitness)?,
+            PATHS => {
+                let mut reader = Reader(value);
+                let [services, ..] = &mut self.fitness.outcomes;
+                *services = read_outcomes(&mut reader)?;
+                self.clients = Sample::read(&mut reader)?;
+            }
             ROUTING => self.routing = Some(read_routing(value)?),
             RELAYS => self.relays = true,
             PROPOSAL => self.proposal = Some(read_proposal(value)?),
@@ -231,16 +250,18 @@ impl Fields {
 
 /// Reads the faults, and as many outcomes as both nodes know.
 fn read_fitness(value: &[u8], fitness: &mut Fitness) -> Option<()> {
-    let (faults, masks) = value.split_first_chunk()?;
-    fitness.faults = Faults(u16::from_le_bytes(*faults));
+    let mut reader = Reader(value);
+    fitness.faults = Faults(reader.u16()?);
 
-    let (masks, _) = masks.as_chunks::<4>();
-    let (pairs, _) = masks.as_chunks::<2>();
-    for (outcomes, pair) in fitness.outcomes.iter_mut().zip(pairs) {
-        let [failed, passed] = pair.map(u32::from_le_bytes);
-        *outcomes = Outcomes { failed, passed };
-    }
+    let [services, ..] = fitness.outcomes;
+    let [_, backends, mtu, _, checks, register, networks] =
+        std::array::from_fn(|_| read_outcomes(&mut reader).unwrap_or_default());
+    fitness.outcomes = [services, backends, mtu, checks, register, networks];
     Some(())
+}
+
+fn read_outcomes(reader: &mut Reader<'_>) -> Option<Outcomes> {
+    Some(Outcomes { failed: reader.u32()?, passed: reader.u32()? })
 }
 
 fn read_routing(value: &[u8]) -> Option<RoutingState> {

@@ -3,6 +3,12 @@
 //! Some tests are conclusive by themselves. Others can fail for reasons that concern the whole cluster, such as a dead
 //! backend or a firewall that admits only certain clients. Those make a node unfit only if a peer passes the same item.
 //! Each node assesses itself, and sends the result in its heartbeats.
+//!
+//! Real traffic outranks all of that: a node does not fail an item for which it passes new connections. Such traffic is
+//! not held against the peers, because an idle node has no chance to match it.
+
+pub mod clients;
+pub mod rounds;
 
 use std::fmt;
 
@@ -13,15 +19,8 @@ const SETTLE_US: u64 = 2_000_000;
 /// How long a difference is remembered while the nodes have nothing to compare, as during a reload.
 const GAP_US: u64 = 10_000_000;
 /// The tests whose items are compared with the peers', in the order of [`Fitness::outcomes`].
-const COMPARED: [Test; 7] = [
-    Test::Services,
-    Test::BackendPaths,
-    Test::Mtu,
-    Test::Clients,
-    Test::Checks,
-    Test::Register,
-    Test::Networks,
-];
+const COMPARED: [Test; 6] =
+    [Test::Services, Test::BackendPaths, Test::Mtu, Test::Checks, Test::Register, Test::Networks];
 
 /// The discriminants are part of the wire format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -127,7 +126,8 @@ impl fmt::Display for Test {
                 "it cannot reach a backend that a peer reaches; `holdfast backends` there shows the cause"
             }
             Test::Clients => {
-                "its host blocks or diverts a connected client, unlike a peer's host; compare their firewalls and routes"
+                "its host blocks a connected client or routes it differently than a peer's host; compare their \
+                 firewalls and routes"
             }
             Test::Register => {
                 "it cannot reach the register, unlike a peer; see the register line of its status, and check its firewall"
@@ -186,8 +186,26 @@ pub struct PathResults {
     pub backends: Outcomes,
     /// A scale of packet sizes.
     pub mtu: Outcomes,
-    /// A sample of the open connections: whether they pass, and whether the replies leave on the VIP's network.
-    pub clients: Outcomes,
+    pub served: Served,
+}
+
+/// The items of each test for which the node has recently passed new connections.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Served {
+    pub services: u32,
+    pub backends: u32,
+    pub checks: u32,
+}
+
+impl Served {
+    fn items(self, test: Test) -> u32 {
+        match test {
+            Test::Services => self.services,
+            Test::BackendPaths => self.backends,
+            Test::Checks => self.checks,
+            _ => 0,
+        }
+    }
 }
 
 /// A node's assessment of itself.
@@ -221,6 +239,7 @@ pub(crate) struct Evidence {
 #[derive(Debug, Default)]
 pub(crate) struct Assessor {
     pub paths: PathResults,
+    pub clients: clients::Sample,
     /// Whether the NIC of a further network has lost its carrier.
     pub lacks_network_carrier: bool,
     pub own: Fitness,
@@ -268,11 +287,12 @@ impl Assessor {
         evidence: Evidence,
         peers: impl Iterator<Item = Fitness>,
     ) {
-        let PathResults { is_blocked, services, backends, mtu, clients } = self.paths;
+        let PathResults { is_blocked, services, backends, mtu, served } = self.paths;
+        let is_blocked = is_blocked && served.services | served.backends == 0;
+
         let mut register = Outcomes::default();
         register.add(0, !evidence.lacks_register);
-        let outcomes =
-            [services, backends, mtu, clients, evidence.checks, register, evidence.networks];
+        let outcomes = [services, backends, mtu, evidence.checks, register, evidence.networks];
         let mut elsewhere = [Outcomes::default(); COMPARED.len()];
         for peer in peers {
             for (all, theirs) in elsewhere.iter_mut().zip(peer.outcomes) {
@@ -280,14 +300,17 @@ impl Assessor {
                 all.failed |= theirs.failed;
             }
         }
+
         let mut faults = Faults::default()
             .with(Test::Lan, evidence.has_lost_lan)
             .with(Test::Forwarding, is_blocked)
+            .with(Test::Clients, self.clients.failed_client().is_some() && !is_blocked)
             .with(Test::Router, evidence.lacks_session)
             .with(Test::Disk, evidence.has_failed_disk);
         for (index, test) in COMPARED.into_iter().enumerate() {
-            let is_failed =
-                self.comparisons[index].update(now_us, test, outcomes[index], elsewhere[index]);
+            let comparison = &mut self.comparisons[index];
+            let is_behind = comparison.update(now_us, test, outcomes[index], elsewhere[index]);
+            let is_failed = is_behind && comparison.behind & !served.items(test) != 0;
             // A host that passes nothing fails all of these tests.
             faults = faults.with(test, is_failed && !is_blocked);
         }
@@ -308,11 +331,41 @@ mod tests {
         for (second, (own, theirs)) in (0..).zip(series) {
             let [checks, theirs] = [own, theirs].map(|failed| Outcomes { failed, passed: !failed });
             let mut peer = Fitness::default();
-            peer.outcomes[4] = theirs;
+            peer.outcomes[3] = theirs;
             let evidence = Evidence { checks, ..Evidence::default() };
             assessor.assess(second * 1_000_000, evidence, [peer].into_iter());
         }
         assessor.own.faults
+    }
+
+    #[test]
+    fn traffic_outranks_only_the_items_that_it_uses() {
+        let faults = |is_blocked, items| {
+            let failed = Outcomes { failed: 0b11, passed: 0 };
+            let served = Served { services: items, backends: items, checks: items };
+            let paths = PathResults {
+                is_blocked,
+                services: failed,
+                backends: failed,
+                served,
+                ..PathResults::default()
+            };
+            let mut assessor = Assessor { paths, ..Assessor::default() };
+
+            let peer = Fitness {
+                outcomes: [Outcomes { failed: 0, passed: 0b11 }; _],
+                ..Fitness::default()
+            };
+            let evidence = Evidence { checks: failed, ..Evidence::default() };
+            for now_us in [0, SETTLE_US] {
+                assessor.assess(now_us, evidence, [peer].into_iter());
+            }
+            assert_eq!(assessor.own.outcomes[0].passed, 0, "an idle peer could not match this");
+            assessor.own.faults.names()
+        };
+        assert_eq!(faults(true, 0), ["forwarding"]);
+        assert_eq!(faults(false, 0b01), ["services", "backend_paths", "checks"]);
+        assert!(faults(true, 0b11).is_empty());
     }
 
     #[test]

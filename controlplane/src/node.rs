@@ -6,6 +6,7 @@ use crate::config::{ConfigError, MemberConfig};
 use crate::events::Event;
 use crate::fields::Sessions;
 use crate::fitness::PathResults;
+use crate::fitness::clients::{Listings, Sample};
 use crate::identity::{Identity, NodeName};
 use crate::member::Member;
 use crate::message::MessageError;
@@ -240,6 +241,17 @@ impl<R: Register> Node<R> {
     /// Records the latest results of probing the host's routing and firewall.
     pub fn note_paths(&mut self, results: PathResults) {
         self.members.iter_mut().for_each(|member| member.note_paths(results));
+    }
+
+    /// Records the host's paths to some clients. Host mode has only one group.
+    pub fn note_clients(&mut self, sample: &Sample) {
+        self.members[0].note_clients(sample);
+    }
+
+    /// Returns the peers' paths to some clients.
+    #[must_use]
+    pub fn client_listings(&self, now_us: u64) -> Listings {
+        self.members[0].client_listings(now_us)
     }
 
     /// Records the host's BGP sessions in routed mode. They take effect with the next heartbeat.

@@ -1,8 +1,9 @@
 //! The threads that test the host's [paths](PathProber) and [BGP sessions](bgp), and report to the control plane.
 
+mod paths;
+
 use std::{
     io,
-    net::{IpAddr, SocketAddr},
     sync::{
         Arc,
         mpsc::{self, RecvTimeoutError, Sender},
@@ -11,19 +12,16 @@ use std::{
     time::Duration,
 };
 
-use config::{Cluster, IngressSettings, NodeConfig};
-use engine::settings::ServiceKind;
-use host::{Attachment, PathProber, Targets, bgp};
+use config::{IngressSettings, NodeConfig};
+use host::{Attachment, PathProber, bgp};
 use tracing::warn;
 
 use super::{api::Sources, reload::ConfigStore};
+use paths::PathTests;
 
 const PATH_INTERVAL: Duration = Duration::from_secs(1);
 /// A drain withdraws its route for a second. Within that time, it must learn that the peers have lost their sessions.
 const SESSION_INTERVAL: Duration = Duration::from_millis(400);
-/// Listing connections takes time in the poll loops, so a sample is used for several rounds.
-const ROUNDS_PER_SAMPLE: u64 = 3;
-const MAX_CLIENTS: usize = 16;
 const PATHS: &str = "routing and firewall";
 
 #[derive(Default)]
@@ -38,35 +36,26 @@ impl Probes {
         configs: &Arc<ConfigStore>,
     ) -> io::Result<Probes> {
         let mut probes = Probes::default();
-        let Some((host, attachment)) = config.node.host.as_ref().zip(attachment) else {
-            return Ok(probes);
-        };
-        if config.cluster.ingress == IngressSettings::Routed {
+        let host = config.node.host.as_ref().zip(attachment);
+        if let Some((host, _)) = host.filter(|_| config.cluster.ingress == IngressSettings::Routed)
+        {
             let (node, peers) = (Arc::clone(node), host.peers.clone());
             let vips = Vec::from_iter(config.cluster.vips.iter().map(|vip| vip.address));
-            probes.spawn("sessions", "BGP sessions", SESSION_INTERVAL, move |_| {
+            probes.spawn("sessions", "BGP sessions", SESSION_INTERVAL, move || {
                 let outcome = bgp::sessions(&vips, &peers);
                 let sessions = outcome.as_ref().copied().unwrap_or_default();
                 let _stalled = node.control(move |control, _| control.node.note_sessions(sessions));
                 outcome.map(drop)
             })?;
         }
-        if host.path_probe
-            && let Ok(mut prober) =
-                PathProber::new(attachment).inspect_err(|error| report(PATHS, error))
-        {
-            let (node, configs, mut clients) = (Arc::clone(node), Arc::clone(configs), Vec::new());
-            probes.spawn("paths", PATHS, PATH_INTERVAL, move |round| {
-                if round % ROUNDS_PER_SAMPLE == 0 {
-                    clients = node.sample_clients(MAX_CLIENTS).unwrap_or_default();
-                }
-                let outcome =
-                    prober.run(&targets(&configs.current().config.cluster, clients.clone()));
-                let results = outcome.as_ref().copied().unwrap_or_default();
-                let _stalled = node.control(move |control, _| control.node.note_paths(results));
-                outcome.map(drop)
-            })?;
-        }
+
+        let prober = host.filter(|(host, _)| host.path_probe).and_then(|(_, attachment)| {
+            PathProber::new(attachment).inspect_err(|error| report(PATHS, error)).ok()
+        });
+        let mut tests = PathTests::new(Arc::clone(node), prober);
+        let configs = Arc::clone(configs);
+        probes
+            .spawn("paths", PATHS, PATH_INTERVAL, move || tests.run(&configs.current().config))?;
         Ok(probes)
     }
 
@@ -76,13 +65,13 @@ impl Probes {
         name: &str,
         subject: &'static str,
         interval: Duration,
-        mut probe: impl FnMut(u64) -> anyhow::Result<()> + Send + 'static,
+        mut probe: impl FnMut() -> anyhow::Result<()> + Send + 'static,
     ) -> io::Result<()> {
         let (stop, stopped) = mpsc::channel();
         let work = move || {
             let mut has_failed = false;
-            for round in 0.. {
-                let error = probe(round).err();
+            loop {
+                let error = probe().err();
                 if !std::mem::replace(&mut has_failed, error.is_some()) {
                     error.iter().for_each(|error| report(subject, error));
                 }
@@ -107,31 +96,4 @@ fn report(subject: &str, error: &anyhow::Error) {
     warn!(
         "cannot probe this host's {subject}: {error:#}; `holdfast status --check` does not cover them"
     );
-}
-
-fn targets(cluster: &Cluster, clients: Vec<(SocketAddr, IpAddr)>) -> Targets {
-    let mut backends = Vec::new();
-    for (index, pool) in (0..).zip(&cluster.pools) {
-        let service = cluster
-            .services
-            .iter()
-            .find(|service| service.kind == ServiceKind::Relay { pool: index });
-        // A backend with a host name is covered only by its health check.
-        for endpoint in pool
-            .backends
-            .iter()
-            .map(|backend| backend.endpoint)
-            .filter(|endpoint| endpoint.addr.is_host())
-        {
-            let port = Some(endpoint.port)
-                .filter(|port| *port != 0)
-                .or(service.map(|service| service.port));
-            backends.extend(port.map(|port| SocketAddr::new(endpoint.addr.to_ip(), port)));
-        }
-    }
-    Targets {
-        service_ports: cluster.services.iter().map(|service| service.port).collect(),
-        backends,
-        clients,
-    }
 }

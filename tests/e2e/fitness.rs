@@ -1,8 +1,10 @@
 //! Broken hosts. `status --check` must fail within ten seconds, unless a takeover keeps the connections.
 
+mod healthy;
+
 use std::time::{Duration, Instant};
 
-use harness::{Backend, Client, Lab, Scenario, Service, VIP, elapse, wait_for};
+use harness::{Backend, Client, Lab, Scenario, Service, VIP, VIP6, elapse, wait_for};
 
 use crate::host::{echo_client, up, verify};
 
@@ -20,6 +22,10 @@ use Expected::{Harmless, Unfit, Unprotected};
 
 /// A name, the commands that break and repair the host, and the expected result. `rule HOOK RULE` adds a firewall rule.
 type Breakage = (&'static str, &'static str, &'static str, Expected);
+
+/// The addresses of a client behind a router.
+const OFFICE: &str = "10.20.0.50";
+const OFFICE6: &str = "[fd20::50]";
 
 const UNDO_RULES: &str = "nft delete table inet site";
 const FIREWALLS: [Breakage; 10] = [
@@ -160,6 +166,16 @@ impl Site {
             .map(|port| echo_client(&lab, "client", &format!("TCP:{VIP}:{port}")))
             .into();
         Site { clients, _backend, lab }
+    }
+
+    /// Adds a client in the office. The client's host gets further addresses, which stand for routers.
+    fn connect_from(&mut self, source: &str, vip: &str) {
+        self.lab.sh("for host in 11 12; do
+                ip address replace 10.77.0.$host/24 dev lan; ip address replace fd77::$host/64 dev lan nodad preferred_lft 0
+            done
+            ip address replace 10.20.0.50 dev lan; ip address replace fd20::50 dev lan nodad preferred_lft 0");
+        let address = format!("TCP:{vip}:1001,bind={source}");
+        self.clients.push(echo_client(&self.lab, "client", &address));
     }
 
     fn run(&self, node: &str, commands: &str) {
@@ -307,6 +323,75 @@ fn backup_that_diverts_the_replies_to_a_client_is_reported() {
     let vpn = "ip link add vpn0 up type veth peer name vpn1; ip link set vpn1 up
         ip route add 10.77.0.10 dev vpn0 table 52; ip rule add from $VIP table 52";
     Site::start().try_breakage(("VPN", vpn, "ip link del vpn0", Unfit("clients")), false);
+}
+
+#[test]
+#[ignore = "takes 40 s"]
+fn backup_without_the_route_to_a_client_is_reported() {
+    let mut site = Site::start();
+    for node in ["a", "b"] {
+        site.run(node, "ip route replace ::/0 via fd77::10");
+    }
+    site.connect_from(OFFICE, VIP);
+    site.connect_from(OFFICE6, &format!("[{VIP6}]"));
+
+    for (delete, add, client) in [
+        ("ip route del 10.20.0.0/24", "ip route add 10.20.0.0/24 via 10.77.0.11", OFFICE),
+        ("ip route del fd20::/64", "ip route add fd20::/64 via fd77::11", "fd20::50"),
+    ] {
+        site.run("a", add);
+        site.run("b", add);
+        site.try_breakage(("static route", delete, add, Unfit(client)), false);
+    }
+}
+
+#[test]
+#[ignore = "takes a minute"]
+fn busy_primary_that_cuts_off_other_clients_gives_up_the_service() {
+    let only_syns = "rule forward tcp dport 1000 tcp flags syn drop";
+    let all_syns = "rule forward ip daddr $VIP tcp flags == syn drop";
+    let gateway6 = "ip route replace ::/0 via fd77::10";
+    for breakage in [
+        ("another service", only_syns, UNDO_RULES, Unfit("services")),
+        ("the busy service", all_syns, UNDO_RULES, Unfit("services")),
+        ("dead IPv6 gateway", "ip route replace ::/0 via fd77::99", gateway6, Unfit("services")),
+    ] {
+        let site = Site::start();
+        site.run("a", gateway6);
+        site.run("b", gateway6);
+        let _load = site.lab.spawn("load", healthy::BUSY);
+        site.try_breakage(breakage, true);
+    }
+}
+
+#[test]
+#[ignore = "takes 25 s"]
+fn clients_in_the_subnet_excuse_a_blocked_gateway_until_another_client_needs_it() {
+    let mut site = Site::start();
+    let _load = site.lab.spawn("load", healthy::BUSY);
+    site.run("a", "rule forward ip saddr $VIP tcp sport 1001 ip daddr != 10.77.0.0/24 drop");
+    elapse(10_000);
+    assert_eq!((site.errors(), site.lab.primary()), ([None, None], "a"));
+
+    site.connect_from(OFFICE, VIP);
+    wait_for("the switchover", 20, || site.lab.node("b").serving);
+}
+
+#[test]
+#[ignore = "takes 10 s"]
+fn probes_touch_neither_tracked_connections_nor_the_network() {
+    let site = Site::start();
+    // The probes toward this backend are tracked, because its interface is not an uplink.
+    site.run("b", "ip link add side up type veth peer name side1; ip link set side1 up; ip route add 10.77.0.20 dev side
+        rule forward ip saddr $VIP ct state new ct zone 0 counter
+        rule forward ip saddr 10.77.0.10 tcp dport 1000 reject
+        rule forward ip daddr 10.77.0.10 tcp sport 1001 reject with tcp reset
+        rule postrouting ip daddr 10.77.0.10 icmp type destination-unreachable counter
+        rule postrouting tcp sport 61999 tcp flags rst counter");
+    elapse(5_000);
+
+    let rules = site.lab.sh_on("b", "nft list table inet site");
+    assert_eq!(rules.matches("counter packets 0 ").count(), 3, "{rules}");
 }
 
 #[test]

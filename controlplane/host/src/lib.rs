@@ -37,7 +37,7 @@ pub use forwarding::clean_up;
 pub use lease::{LeaseClient, LeaseServer};
 pub use netlink::policies::{PolicyEvents, ensure_plain_routing};
 pub use netlink::{Blackhole, GSO_MAX_SIZE};
-pub use probe::{PathProber, Targets};
+pub use probe::{PathProber, ProbeResults, Targets};
 pub use protocol::{Lease, Peers, Plan, Request, Routes, Status};
 pub use ruleset::optional::check_ruleset;
 pub use topology::{Interface, Topology};

@@ -95,7 +95,7 @@ impl Neighbors {
         self.request(on, Some(unspecified), target, to);
     }
 
-    fn request(&self, on: &Interface, source: Option<IpAddr>, target: IpAddr, to: Option<Mac>) {
+    pub fn request(&self, on: &Interface, source: Option<IpAddr>, target: IpAddr, to: Option<Mac>) {
         let Some(mac) = on.mac().map(Mac) else { return };
         match (source, target) {
             (Some(IpAddr::V4(source)), IpAddr::V4(target)) => {

@@ -3,10 +3,14 @@
 //! The switchover is an ordinary one, so both nodes stay in sync and nothing is lost. Between equally impaired nodes,
 //! nothing moves. An unfit backup still takes over from a dead primary, unless a better one does so first.
 
+use std::net::IpAddr;
+
 use contract::{PeerIndex, Report};
 
 use crate::events::Event;
+use crate::fitness::clients::{Listing, Listings, Sample};
 use crate::fitness::{Evidence, Faults, Impairment, PathResults, Test};
+use crate::identity::NodeId;
 use crate::node_state::NodeState;
 use crate::register::Register;
 use crate::status::{LanState, SwitchoverBy};
@@ -67,6 +71,29 @@ impl Damping {
 impl<R: Register> Member<R> {
     pub fn note_paths(&mut self, results: PathResults) {
         self.dirty |= std::mem::replace(&mut self.fitness.paths, results) != results;
+    }
+
+    pub fn note_clients(&mut self, sample: &Sample) {
+        self.dirty |= self.fitness.clients.failed_client() != sample.failed_client();
+        self.fitness.clients = *sample;
+    }
+
+    /// Returns the samples of the reachable peers with the same configuration.
+    pub fn client_listings(&self, now_us: u64) -> Listings {
+        let own = self.peers.identity().config.digest();
+        let beats = self.peers.reachable(now_us).filter(|(_, beat)| beat.config_digest == *own);
+        let peers = beats.filter_map(|(_, beat)| {
+            Some(Listing { serves: beat.state == NodeState::Primary, sample: beat.fields?.clients })
+        });
+        Listings { serves: self.state() == NodeState::Primary, peers: peers.collect() }
+    }
+
+    /// Returns a client because of which a node fails the `clients` test.
+    pub(super) fn failed_client(&self, node: NodeId) -> Option<IpAddr> {
+        match self.peers.peer_of(node) {
+            Some(peer) => peer.heartbeat()?.fields?.clients.failed_client(),
+            None => self.fitness.clients.failed_client(),
+        }
     }
 
     /// Records whether the NICs of all further networks have a carrier.

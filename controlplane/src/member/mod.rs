@@ -607,6 +607,7 @@ impl<R: Register> Member<R> {
 
         Fields {
             fitness: self.fitness.own,
+            clients: self.fitness.clients,
             routing: self.routing.as_ref().map(|routing| routing.state_for(to)),
             relays,
             proposal,

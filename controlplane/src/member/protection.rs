@@ -16,7 +16,10 @@ impl<R: Register> Member<R> {
             // A ban on the primary's host does not affect a takeover.
             let is_primary = self.register.view().primary == Some(*node);
             let test = faults.iter().find(|test| !is_primary || *test != Test::Clients)?;
-            Some(format!("{node} {test}"))
+            Some(match self.failed_client(*node).filter(|_| test == Test::Clients) {
+                Some(client) => format!("{node} {test} for {client}"),
+                None => format!("{node} {test}"),
+            })
         };
         let defective = |node: &NodeId| Some(format!("{node} {}", self.defect_of(now_us, *node)?));
         nodes().find_map(unfit).or_else(|| nodes().find_map(defective))

@@ -89,7 +89,7 @@ prop_compose! {
         (generation, is_edit, reload_failed, abandoned, log_revision) in any::<(u64, bool, bool, Option<u64>, u8)>(),
         file in prop::sample::select(&[FileState::InEffect, FileState::Pending, FileState::Outdated]),
         restart in prop::sample::select(&[RestartStage::None, Yielding, Queued, Restarting, Rejoining]),
-        (faults, masks) in any::<(u16, [(u32, u32); 7])>(),
+        (faults, masks) in any::<(u16, [(u32, u32); 6])>(),
         (routing, relays, up, down) in any::<(Option<[bool; 5]>, bool, u8, u8)>(),
         proposal in prop::option::of(any_heartbeat().prop_map(|beat| (&beat.view).into())),
     ) -> Fields {
@@ -100,7 +100,7 @@ prop_compose! {
             crate::fields::RoutingState { grants, forwards, announces, attracts, awaits_lease, sessions }
         });
         let version = Version { generation, is_edit };
-        Fields { version, file, reload_failed, abandoned, restart, log_revision, fitness, routing, relays, proposal }
+        Fields { version, file, reload_failed, abandoned, restart, log_revision, fitness, routing, relays, proposal, ..Fields::default() }
     }
 }
 

@@ -23,6 +23,7 @@ use tracing::error;
 
 pub use event_log::EventLog;
 pub use sources::Sources;
+pub use sources::traffic::ClientCursor;
 
 #[derive(Debug)]
 pub struct AdminThread {

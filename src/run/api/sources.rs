@@ -4,10 +4,9 @@ mod backends;
 mod networks;
 mod peers;
 mod removed;
+pub(super) mod traffic;
 
 use std::{
-    collections::BTreeSet,
-    net::{IpAddr, SocketAddr},
     process,
     sync::{Arc, Mutex},
     time::{Duration, Instant},
@@ -27,7 +26,6 @@ use crossbeam::channel::{Sender, bounded};
 use engine::addr::Endpoint;
 use engine::settings::{BackendConfig, PoolSettings, ServiceSettings};
 use engine::shard::Misfit;
-use engine::tcp::State;
 use runner::{Control, Request};
 use tracing::info;
 use worker::{
@@ -47,9 +45,6 @@ use config::{Cluster, KeySource, NodeConfig, versions};
 /// Time allowed for a poll loop to reply. A poll loop checks for queries every few iterations, so one that takes this
 /// long is stuck.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// The most parts of its connection table that a worker lists for a sample.
-const SAMPLED_CHUNKS: usize = 16;
 
 /// The channels to all threads that the admin API queries.
 #[derive(Debug)]
@@ -137,35 +132,6 @@ impl Sources {
         self.control(|Control { node, .. }, now_us| {
             (0..node.groups()).map(|group| node.status(now_us, group)).collect()
         })
-    }
-
-    /// Returns the service's endpoint and the client's address of a few open connections, without listing all of them.
-    pub fn sample_clients(&self, count: usize) -> Result<Vec<(SocketAddr, IpAddr)>, Unavailable> {
-        let mut sample = BTreeSet::new();
-        for worker in &self.workers {
-            let mut next = Some(ListCursor::default());
-            for _ in 0..SAMPLED_CHUNKS {
-                let Some(cursor) = next.filter(|_| sample.len() < count) else { break };
-                let chunk = send_query(worker, |response| Query::Connections(cursor, response))?;
-                // Anyone can forge the address of a half-open connection.
-                let relayed = chunk
-                    .connections
-                    .iter()
-                    .map(|(_, listed)| (listed.client.state, listed.client.flow));
-                let forwarded =
-                    chunk.forwarded.iter().map(|(_, listed)| (listed.state, listed.info.client));
-                let open =
-                    relayed.chain(forwarded).filter(|(state, _)| *state == State::Established);
-                sample.extend(open.map(|(_, flow)| {
-                    (
-                        SocketAddr::new(flow.local.addr.to_ip(), flow.local.port),
-                        flow.remote.addr.to_ip(),
-                    )
-                }));
-                next = chunk.next;
-            }
-        }
-        Ok(sample.into_iter().take(count).collect())
     }
 
     fn summaries_of(&self, group: usize) -> Result<Vec<Summary>, Unavailable> {

@@ -1,36 +1,125 @@
-//! Tests gateways through the kernel's neighbor cache, and makes the host leave a dead IPv6 router.
+//! Finds a route's gateways, tests them through the kernel's neighbor cache, and makes the host leave a dead IPv6 router.
 
 use std::net::IpAddr;
 
+use controlplane::fitness::rounds::GatewayEntry;
 use netlink_packet_core::{NLM_F_ACK, NLM_F_CREATE, NetlinkMessage, NetlinkPayload};
 use netlink_packet_route::neighbour::{
     NeighbourAttribute, NeighbourFlags, NeighbourMessage, NeighbourState,
 };
-use netlink_packet_route::route::{RouteMessage, RouteProtocol};
+use netlink_packet_route::route::{
+    RouteAddress, RouteAttribute, RouteFlags, RouteMessage, RouteNextHopFlags, RouteProtocol,
+    RouteVia,
+};
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage as Message};
 
-use super::{Route, dump, family_and_length, request};
+use super::{Route, dump, family_and_length, request, route_to};
 
-/// Returns whether a neighbor responds, or `None` if that is not known yet. The kernel then verifies the entry at its
-/// own pace, as if a packet had been sent.
+/// The unit of the times in a neighbor entry, which is 1 / `USER_HZ`.
+const TICK_US: u64 = 10_000;
+
+/// An entry of a routing table. Unlike a packet's [`Route`], it depends on neither a flow hash nor ICMP redirects.
+#[derive(Debug)]
+pub struct MatchedRoute {
+    pub prefix: u8,
+    /// A routing daemon, DHCP or a router advertisement has added the route.
+    pub is_learned: bool,
+    pub hops: Vec<NextHop>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct NextHop {
+    pub interface: u32,
+    pub gateway: Option<IpAddr>,
+}
+
+impl MatchedRoute {
+    pub fn gateways(&self) -> impl Iterator<Item = IpAddr> {
+        self.hops.iter().filter_map(|hop| hop.gateway)
+    }
+}
+
+/// Returns the entry for a packet from `source` that arrives on the interface `ingress`.
+pub fn matched_route(address: IpAddr, source: IpAddr, ingress: u32) -> Option<MatchedRoute> {
+    let mut query = route_to(address);
+    query.header.flags = RouteFlags::FibMatch;
+    query.header.source_prefix_length = family_and_length(source).1;
+    query.attributes.extend([RouteAttribute::Source(source.into()), RouteAttribute::Iif(ingress)]);
+    let Message::NewRoute(found) = request(Message::GetRoute(query), 0).ok()?? else { return None };
+
+    let mut hops = Vec::new();
+    for attribute in &found.attributes {
+        match attribute {
+            RouteAttribute::Oif(interface) => hops.push(next_hop(*interface, &found.attributes)),
+            RouteAttribute::MultiPath(all) => {
+                let usable = all.iter().filter(|hop| !hop.flags.contains(RouteNextHopFlags::Dead));
+                hops.extend(usable.map(|hop| next_hop(hop.interface_index, &hop.attributes)));
+            }
+            _ => {}
+        }
+    }
+    // Without `nexthop_compat_mode`, the entry only names a nexthop object.
+    if hops.is_empty() {
+        let Route { interface, gateway, .. } = super::look_up_forwarded(address, source, ingress)?;
+        hops.push(NextHop { interface, gateway });
+    }
+
+    let is_learned = u8::from(found.header.protocol) > libc::RTPROT_STATIC;
+    Some(MatchedRoute { prefix: found.header.destination_prefix_length, is_learned, hops })
+}
+
+fn next_hop(interface: u32, attributes: &[RouteAttribute]) -> NextHop {
+    let gateway = attributes.iter().find_map(|attribute| match *attribute {
+        RouteAttribute::Gateway(RouteAddress::Inet(gateway)) => Some(gateway.into()),
+        RouteAttribute::Gateway(RouteAddress::Inet6(gateway))
+        | RouteAttribute::Via(RouteVia::Inet6(gateway)) => Some(gateway.into()),
+        _ => None,
+    });
+    NextHop { interface, gateway }
+}
+
+/// An entry of the neighbor cache.
+#[derive(Clone, Copy, Debug)]
+pub struct Cached {
+    pub entry: GatewayEntry,
+    pub mac: Option<[u8; 6]>,
+}
+
+/// Returns whether the kernel can send to a neighbor, or `None` if that is not known yet.
 pub fn responds(interface: u32, address: IpAddr) -> Option<bool> {
+    look_up(interface, address).map(|cached| !cached.entry.has_failed)
+}
+
+/// Returns a neighbor's entry, if it has one yet. The kernel then verifies the entry at its own pace, as if a packet
+/// had been sent.
+pub fn look_up(interface: u32, address: IpAddr) -> Option<Cached> {
     let mut message = NeighbourMessage::default();
     (message.header.family, message.header.ifindex) = (family_and_length(address).0, interface);
     message.attributes.push(NeighbourAttribute::Destination(address.into()));
-    let state = match request(Message::GetNeighbour(message.clone()), 0) {
-        Ok(Some(Message::NewNeighbour(entry))) => entry.header.state,
-        _ => NeighbourState::None,
+    let (state, attributes) = match request(Message::GetNeighbour(message.clone()), 0) {
+        Ok(Some(Message::NewNeighbour(entry))) => (entry.header.state, entry.attributes),
+        _ => (NeighbourState::None, Vec::new()),
     };
+
     // Using a permanent entry would make it dynamic.
-    if !matches!(state, NeighbourState::Permanent | NeighbourState::Noarp) {
+    let is_dynamic = !matches!(state, NeighbourState::Permanent | NeighbourState::Noarp);
+    if is_dynamic {
         message.header.flags = NeighbourFlags::Use;
         let _retried = request(Message::NewNeighbour(message), NLM_F_ACK | NLM_F_CREATE);
     }
-    match state {
-        NeighbourState::None => None,
-        NeighbourState::Failed | NeighbourState::Incomplete => Some(false),
-        _ => Some(true),
+
+    let has_failed = matches!(state, NeighbourState::Failed | NeighbourState::Incomplete);
+    let mut cached = Cached { entry: GatewayEntry { has_failed, silent_us: 0 }, mac: None };
+    for attribute in attributes.iter().filter(|_| is_dynamic) {
+        match attribute {
+            NeighbourAttribute::CacheInfo(info) => {
+                cached.entry.silent_us = u64::from(info.confirmed) * TICK_US;
+            }
+            NeighbourAttribute::LinkLayerAddress(mac) => cached.mac = mac[..].try_into().ok(),
+            _ => {}
+        }
     }
+    (state != NeighbourState::None).then_some(cached)
 }
 
 /// Deletes the advertised default routes through routers that do not respond, provided that another router does. The

@@ -1,65 +1,65 @@
 //! Path probes: they show whether the host would pass the service's traffic if its node were the primary.
 //!
-//! Each flow is tested with one packet in each direction (`wire.rs`). The results feed the node's
-//! [fitness](controlplane::fitness), which compares them with those of the other nodes.
+//! Each flow is tested with one packet in each direction (`wire.rs`), and weighed against real traffic (`traffic.rs`).
+//! The results feed the node's [fitness](controlplane::fitness), which compares them with those of the other nodes.
 
+mod clients;
 mod echo;
+mod flows;
+mod gateways;
+mod mtu;
+mod stand_ins;
+mod traffic;
 mod wire;
 
-use std::collections::{BTreeMap, VecDeque};
-use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
 
 use contract::Outcomes;
-use controlplane::fitness::PathResults;
-use rustix::net::sockopt;
+use controlplane::fitness::clients::{Agenda, Client, Probed};
+use controlplane::fitness::rounds::{Round, Traffic};
 
-use crate::netlink::{self, gateways};
-use crate::topology::remote_for;
-use crate::{Attachment, Plan, Topology};
+use crate::masquerading::Masqueraded;
+use crate::{Attachment, Plan, Topology, forwarding, netlink};
+use flows::{Flow, Opener, Tested};
+use gateways::Gateways;
 use wire::{Probe, Wire};
 
-/// An item fails only if it has failed in this many rounds, so that a firewall reload goes unnoticed.
-const ROUNDS: usize = 3;
 /// The most services and the most backends that are tested.
 const MAX_ITEMS: usize = 64;
 /// The port of the end that opens a connection. A real connection may have it too, so the
 /// firewall rules and the fast path recognize a probe only by its [tag](Plan::probe_tag).
 const PORT: u16 = 61_999;
-const MIN_MTU: u32 = 1280;
 
 /// What to test. The services and backends must be in the same order on all nodes.
-#[derive(Debug, Default)]
-pub struct Targets {
+#[derive(Debug)]
+pub struct Targets<'a> {
     pub service_ports: Vec<u16>,
     pub backends: Vec<SocketAddr>,
-    /// For some open connections, the service's endpoint and the client's address.
-    pub clients: Vec<(SocketAddr, IpAddr)>,
+    pub clients: &'a Agenda,
+    /// For some SYNs since the last round, the service's endpoint and the client's address.
+    pub newcomers: Vec<(SocketAddr, IpAddr)>,
+    /// The backends that have accepted a connection from this node since the last round.
+    pub accepting: Vec<SocketAddr>,
+    /// The addresses of the peers' hosts.
+    pub peers: &'a [IpAddr],
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Item {
-    Service(usize),
-    Backend(usize),
-    Client,
+#[derive(Debug, Default)]
+pub struct ProbeResults {
+    pub round: Round,
+    pub clients: BTreeMap<Client, Probed>,
 }
-
-#[derive(Debug)]
-struct Flow {
-    item: Item,
-    vip: SocketAddr,
-    remote: SocketAddr,
-}
-
-/// Whether each gateway is usable, by interface and address. A round queries each one only once.
-type GatewayStates = BTreeMap<(u32, IpAddr), bool>;
 
 #[derive(Debug)]
 pub struct PathProber {
     plan: Plan,
     device: u32,
     wire: Wire,
-    /// The results of the last rounds, newest first.
-    rounds: VecDeque<PathResults>,
+    gateways: Gateways,
+    /// The topology at the start of the round.
+    topology: Topology,
+    masqueraded: Vec<Masqueraded>,
 }
 
 impl PathProber {
@@ -72,230 +72,122 @@ impl PathProber {
     /// # Errors
     /// Fails if the kernel lacks a required feature.
     pub fn new(attachment: &Attachment) -> anyhow::Result<PathProber> {
-        let plan = attachment.plan().clone();
         Ok(PathProber {
             wire: Wire::open(attachment)?,
-            plan,
+            plan: attachment.plan().clone(),
             device: attachment.device(),
-            rounds: VecDeque::new(),
+            gateways: Gateways::open()?,
+            topology: Topology::default(),
+            masqueraded: Vec::new(),
         })
     }
 
-    /// Runs a round of probes, and returns the results that have lasted.
+    /// Runs a round of probes.
     ///
     /// # Errors
     /// Fails if the probes cannot be sent, which says nothing about the paths.
-    pub fn run(&mut self, targets: &Targets) -> anyhow::Result<PathResults> {
-        let round = self.round(targets)?;
-        self.rounds.truncate(ROUNDS - 1);
-        self.rounds.push_front(round);
-        let has_lasted = self.rounds.len() == ROUNDS;
-        let lasting = |test: fn(&PathResults) -> Outcomes| Outcomes {
-            failed: self
-                .rounds
-                .iter()
-                .fold(if has_lasted { u32::MAX } else { 0 }, |all, round| all & test(round).failed),
-            passed: test(&round).passed & !test(&round).failed,
-        };
-        Ok(PathResults {
-            is_blocked: has_lasted && self.rounds.iter().all(|round| round.is_blocked),
-            services: lasting(|round| round.services),
-            backends: lasting(|round| round.backends),
-            mtu: lasting(|round| round.mtu),
-            clients: lasting(|round| round.clients),
-        })
-    }
-
-    fn round(&mut self, targets: &Targets) -> anyhow::Result<PathResults> {
-        let topology = Topology::read()?;
-        let flows = self.flows(targets, &topology);
-        let probes = Vec::from_iter(flows.iter().flat_map(|flow| self.probes(flow, &topology)));
+    pub fn run(&mut self, targets: &Targets<'_>) -> anyhow::Result<ProbeResults> {
+        self.topology = Topology::read()?;
+        self.masqueraded = forwarding::recorded().masqueraded;
+        self.gateways.begin_round(&self.topology);
 
         // Without the node's nftables table, the probes would reach the network. This one tests the
         // table, and cannot leave the host.
         let own = SocketAddr::new(self.plan.internal[0], 0);
         let test = Probe { source: own, destination: own, is_syn: false, ingress: None };
-        if self.wire.send(&[test], &topology)? == [None] {
-            return Ok(PathResults { is_blocked: true, ..PathResults::default() });
+        if self.wire.send(&[test], &self.topology)? == [None] {
+            let is_serving =
+                targets.accepting.iter().any(|backend| self.is_forwarded(backend.ip()));
+            let round = Round { is_blocked: !is_serving, ..Round::default() };
+            return Ok(ProbeResults { round, ..ProbeResults::default() });
         }
 
-        let exits = self.wire.send(&probes, &topology)?;
-        let mut gateways = GatewayStates::new();
-        let mut results =
-            PathResults { mtu: self.mtu_scale(targets, &topology), ..PathResults::default() };
-        for (flow, &[inbound, outbound]) in flows.iter().zip(exits.as_chunks().0) {
-            let can_leave =
-                outbound.is_some_and(|exit| self.can_leave(flow, exit, &topology, &mut gateways));
-            let passes = inbound == Some(self.device) && can_leave;
-            match flow.item {
-                Item::Service(index) => results.services.add(index, passes),
-                Item::Backend(index) => results.backends.add(index, passes),
-                Item::Client => results.clients.add(0, passes),
-            }
+        let services = self.test(self.service_flows(targets))?;
+        let backends = self.test(self.backend_flows(targets))?;
+        let newcomers = self.test(self.newcomer_flows(targets))?;
+        let clients = self.test(self.client_flows(targets.clients))?;
 
-            // A reply that leaves through another network, such as a VPN, is suspect unless the
-            // peers' replies do too.
-            if passes
-                && flow.item == Item::Client
-                && let Some(expected) = topology.facing(flow.vip.ip())
-            {
-                results.clients.add(1, outbound == Some(expected.index));
-            }
-        }
-
-        // A firewall that admits only certain clients blocks just the inbound probes of the
-        // stand-ins, so these failures do not prove that the host is blocked.
-        let PathResults { services, backends, clients, .. } = results;
-        let none_passed = services.passed | backends.passed | clients.passed == 0;
-        let is_conclusive =
-            backends.failed | clients.failed != 0 || exits.iter().all(Option::is_none);
-        results.is_blocked = !flows.is_empty() && none_passed && is_conclusive;
-        Ok(results)
-    }
-
-    /// Returns whether a flow's outbound packets can reach the network through the interface `exit`.
-    fn can_leave(
-        &self,
-        flow: &Flow,
-        exit: u32,
-        topology: &Topology,
-        gateways: &mut GatewayStates,
-    ) -> bool {
-        let has_carrier = topology.at(exit).is_some_and(|uplink| uplink.has_carrier);
-        if exit == self.device || !has_carrier {
-            return false;
-        }
-
-        let route = netlink::look_up_forwarded(flow.remote.ip(), flow.vip.ip(), self.device);
-        let Some(route) = route else { return true };
-        let Some(gateway) = route.gateway else { return true };
-        *gateways
-            .entry((route.interface, gateway))
-            .or_insert_with(|| gateways::responds(route.interface, gateway) != Some(false))
-    }
-
-    /// Returns the flows to test. The host's own addresses are left out, since their traffic is not forwarded.
-    fn flows(&self, targets: &Targets, topology: &Topology) -> Vec<Flow> {
-        let vips = &self.plan.vips;
-        let endpoints = targets
-            .service_ports
-            .iter()
-            .flat_map(|port| vips.iter().map(|vip| SocketAddr::new(*vip, *port)));
-        let services = endpoints
-            .flat_map(|vip| self.stand_ins(vip.ip(), topology).map(|client| (vip, client)));
-        let services = services.take(MAX_ITEMS).enumerate().filter_map(|(index, (vip, client))| {
-            Some(Flow { item: Item::Service(index), vip, remote: SocketAddr::new(client?, PORT) })
-        });
-        let backends =
-            targets.backends.iter().take(MAX_ITEMS).enumerate().filter_map(|(index, remote)| {
-                let network = |address| topology.facing(address).map(|interface| interface.index);
-                let candidates = vips.iter().filter(|vip| vip.is_ipv4() == remote.is_ipv4());
-                let vip = candidates.min_by_key(|vip| network(**vip) != network(remote.ip()))?;
-                Some(Flow {
-                    item: Item::Backend(index),
-                    vip: SocketAddr::new(*vip, PORT),
-                    remote: *remote,
-                })
-            });
-        let clients = targets.clients.iter().map(|&(vip, client)| Flow {
-            item: Item::Client,
-            vip,
-            remote: SocketAddr::new(client, PORT),
-        });
-        let masqueraded = crate::forwarding::recorded().masqueraded;
-        let is_forwarded = |flow: &Flow| {
-            let remote = flow.remote.ip();
-            // The host may translate a container's address.
-            let is_container = masqueraded.iter().any(|network| network.sources.contains(&remote));
-            topology.owner_of(remote).is_none()
-                && !is_container
-                && !remote.is_loopback()
-                && !vips.contains(&remote)
+        let mut traffic = Traffic {
+            services: self.served_services(&services, &newcomers, &clients),
+            backends: traffic::served_backends(&backends, targets),
+            ..Traffic::default()
         };
-        services.chain(backends).chain(clients).filter(is_forwarded).collect()
+        self.excuse_rate_limit(&services, &mut traffic.services)?;
+        self.excuse_rate_limit(&backends, &mut traffic.backends)?;
+
+        let round = Round {
+            is_blocked: is_blocked(services.iter().chain(&backends).chain(&clients)),
+            services: outcomes(&services),
+            backends: outcomes(&backends),
+            mtu: mtu::scale(&self.plan, &targets.backends, &self.topology),
+            traffic,
+        };
+        Ok(ProbeResults { round, clients: self.describe_clients(targets, &clients, &newcomers) })
     }
 
-    /// Returns addresses that stand in for the clients on a VIP's network, and for those behind its gateway.
-    fn stand_ins(&self, vip: IpAddr, topology: &Topology) -> [Option<IpAddr>; 2] {
-        let interface = topology.interface_for(vip, self.plan.address);
-        let is_usable = |address: &IpAddr| {
-            topology.owner_of(*address).is_none()
-                && !self.plan.vips.contains(address)
-                && interface.is_none_or(|interface| {
-                    interface.subnet_of(vip) == interface.subnet_of(*address)
-                })
-        };
-        // The host bits 0 and 7 could be those of a network or a broadcast address.
-        let mut neighbors = (1_u8..7).map(|bits| match vip {
-            IpAddr::V4(vip) => IpAddr::V4((vip.to_bits() & !7 | u32::from(bits)).into()),
-            IpAddr::V6(vip) => IpAddr::V6((vip.to_bits() & !7 | u128::from(bits)).into()),
+    fn service_flows(&self, targets: &Targets<'_>) -> Vec<Flow> {
+        let mut pairs = Vec::new();
+        for &vip in &self.plan.vips {
+            pairs.push((vip, stand_ins::near(vip, &self.topology)));
+            pairs.push((vip, stand_ins::distant(vip, &self.topology)));
+        }
+
+        let all = targets.service_ports.iter().flat_map(|port| {
+            pairs.iter().map(|&(vip, client)| (SocketAddr::new(vip, *port), client))
         });
-        [neighbors.find(is_usable), Some(remote_for(vip))]
+        let flows = (0..MAX_ITEMS).zip(all).filter_map(|(item, (vip, client))| {
+            Some(Flow { item, vip, remote: SocketAddr::new(client?, PORT), opener: Opener::Remote })
+        });
+        flows.collect()
     }
 
-    /// Returns a flow's inbound and outbound probe. A real client's address is never used for a SYN, which could count
-    /// toward its rate limit.
-    fn probes(&self, flow: &Flow, topology: &Topology) -> [Probe; 2] {
-        let Flow { item, vip, remote } = *flow;
-        let own =
-            topology.interface_for(vip.ip(), self.plan.address).map(|interface| interface.index);
-        // Distant hosts arrive through the gateway on the VIP's network, or else the way that the replies take.
-        let by_route = || {
-            let route = netlink::look_up_forwarded(remote.ip(), vip.ip(), self.device);
-            route
-                .filter(|_| topology.gateways(&[vip.ip()], self.plan.address).is_empty())
-                .map(|route| route.interface)
-        };
-        let ingress =
-            topology.facing(remote.ip()).map(|interface| interface.index).or_else(by_route).or(own);
-        [
-            Probe {
-                source: remote,
-                destination: vip,
-                is_syn: matches!(item, Item::Service(_)),
-                ingress,
-            },
-            Probe {
-                source: vip,
-                destination: remote,
-                is_syn: matches!(item, Item::Backend(_)),
-                ingress: None,
-            },
-        ]
+    fn backend_flows(&self, targets: &Targets<'_>) -> Vec<Flow> {
+        let network = |address| self.topology.facing(address).map(|interface| interface.index);
+        let flows = (0..MAX_ITEMS).zip(&targets.backends).filter_map(|(item, &remote)| {
+            let candidates = self.plan.vips.iter().filter(|vip| vip.is_ipv4() == remote.is_ipv4());
+            let vip = candidates.min_by_key(|vip| network(**vip) != network(remote.ip()))?;
+            Some(Flow { item, vip: SocketAddr::new(*vip, PORT), remote, opener: Opener::Node })
+        });
+        flows.collect()
     }
 
-    /// Tests 32 packet sizes, up to the cluster's MTU, against the routes to the stand-ins. A switch port can have a
-    /// smaller MTU than the host, so the largest size must also reach a neighbor.
-    fn mtu_scale(&self, targets: &Targets, topology: &Topology) -> Outcomes {
-        let all = self.plan.vips.iter().flat_map(|vip| self.stand_ins(*vip, topology)).flatten();
-        let mut outcomes = Outcomes::default();
-        if let Some(mtu) = all.filter_map(path_mtu).min() {
-            let span = u32::from(self.plan.mtu).saturating_sub(MIN_MTU);
-            (0..32).for_each(|step| {
-                outcomes.add(step as usize, mtu >= u32::from(self.plan.mtu) - span * step / 31)
-            });
-        }
-        let gateways = topology
-            .gateways(&self.plan.vips, self.plan.address)
-            .into_iter()
-            .map(|(_, gateway)| gateway);
-        let mut neighbors = gateways
-            .chain(targets.backends.iter().map(SocketAddr::ip))
-            .filter(|address| topology.facing(*address).is_some());
-        if let Some((neighbor, mtu)) =
-            neighbors.find_map(|address| Some((address, path_mtu(address)?)))
-            && echo::drops_only_large(neighbor, mtu.min(self.plan.mtu.into()) as usize)
-                .unwrap_or(false)
-        {
-            outcomes.add(0, false);
-        }
-        outcomes
+    /// Returns the clients' flows, whose item is the index of their VIP.
+    fn client_flows(&self, Agenda { compared, swept }: &Agenda) -> Vec<Flow> {
+        let others = swept.iter().filter(|client| !compared.contains(client));
+        let flows = compared.iter().chain(others).filter_map(|client| {
+            let item = usize::from(client.vip);
+            let vip = SocketAddr::new(*self.plan.vips.get(item)?, client.port);
+            let remote = SocketAddr::new(client.address, PORT);
+            Some(Flow { item, vip, remote, opener: Opener::Neither })
+        });
+        flows.collect()
     }
 }
 
-fn path_mtu(remote: IpAddr) -> Option<u32> {
-    let any = if remote.is_ipv4() { IpAddr::from([0; 4]) } else { IpAddr::from([0; 16]) };
-    let socket = UdpSocket::bind((any, 0)).ok()?;
-    socket.connect((remote, PORT)).ok()?;
-    if remote.is_ipv4() { sockopt::ip_mtu(&socket) } else { sockopt::ipv6_mtu(&socket) }.ok()
+fn outcomes(all: &[Tested]) -> Outcomes {
+    let mut outcomes = Outcomes::default();
+    let mut unknown = Outcomes::default();
+    for tested in all {
+        match tested.passes() {
+            Some(passes) => outcomes.add(tested.flow.item, passes),
+            None => unknown.add(tested.flow.item, true),
+        }
+    }
+    // Several items can share a bit.
+    Outcomes { passed: outcomes.passed & !unknown.passed, ..outcomes }
+}
+
+/// Returns whether the host itself passes nothing. A dead router, and the loss of its routes, may affect all nodes, so
+/// they are left to the comparison.
+fn is_blocked<'a>(all: impl Iterator<Item = &'a Tested> + Clone) -> bool {
+    if all.clone().any(Tested::crosses) {
+        return false;
+    }
+    let has_route = |tested: &&Tested| netlink::look_up(tested.flow.remote.ip(), None).is_some();
+    let routable = Vec::from_iter(all.filter(has_route));
+
+    // A firewall that admits only certain clients blocks just the inbound probes of the stand-ins.
+    let blocks_real_host = routable.iter().any(|tested| tested.flow.opener != Opener::Remote);
+    let is_silent = routable.iter().all(|tested| !tested.arrives && tested.exit.is_none());
+    blocks_real_host || is_silent && !routable.is_empty()
 }

@@ -29,8 +29,8 @@ const TCP: u8 = libc::IPPROTO_TCP as u8;
 const HOPS: u8 = 64;
 const SYN: u8 = 0x02;
 const ACK: u8 = 0x10;
-/// The kernel normally forwards a packet before `sendto` returns.
-const TIMEOUT: Duration = Duration::from_millis(100);
+/// The kernel normally forwards a packet before `sendto` returns. A round waits for up to six batches.
+const TIMEOUT: Duration = Duration::from_millis(40);
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Probe {
@@ -87,6 +87,9 @@ impl Wire {
         probes: &[Probe],
         topology: &Topology,
     ) -> anyhow::Result<Vec<Option<u32>>> {
+        if probes.is_empty() {
+            return Ok(Vec::new());
+        }
         self.update_filters(probes, topology)
             .context("cannot add a tc filter, which needs the modules cls_u32 and act_mirred")?;
         let (mut results, mut pending) = (vec![None; probes.len()], BTreeMap::new());
