@@ -23,7 +23,7 @@ ETCD=${ETCD:-$(command -v etcd || echo "$FETCHED/etcd")}
 LAB_DIR=${LAB_DIR:-/var/tmp/holdfast-lab}
 
 # `--seeds` of the simulation in `scripts/test --lab`. scripts/mutants searches the same worlds.
-SIM_WORLDS=${SIM_WORLDS:-228}
+SIM_WORLDS=${SIM_WORLDS:-240}
 
 say() { printf '%s\n' "$*" >&2; }
 die() {

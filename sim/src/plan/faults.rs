@@ -60,6 +60,8 @@ pub enum Fault {
     FailDisk { voter: usize, for_ns: u64 },
     /// A node's path probes report that its host blocks everything. The traffic itself is not affected.
     Unfit { node: usize, for_ns: u64 },
+    /// The hosts run path probes during an incident.
+    Probes(super::Incident),
     /// A node's routing daemon is down, so the router sends it no packets.
     RoutingDown { node: usize, for_ns: u64 },
     /// A primary crashes if `status --check` would succeed on any node.
@@ -134,6 +136,7 @@ impl Fault {
             Fault::LoseDisk { .. } => "disk lost",
             Fault::FailDisk { .. } => "disk fails",
             Fault::Unfit { .. } => "unfit node",
+            Fault::Probes(_) => "probe incident",
             Fault::RoutingDown { .. } => "routing daemon down",
             Fault::KillIfProtected => "status check",
             Fault::FenceDown { .. } => "fence command fails",

@@ -137,8 +137,8 @@ impl World {
                 self.nodes[node].repairs.push_back((now_ns + for_ns, Repair::Routing));
                 self.report_sessions();
             }
-            // This takes time, so the caller runs it.
-            Fault::KillIfProtected => {}
+            // These take time, so the caller runs them.
+            Fault::KillIfProtected | Fault::Probes(_) => {}
             Fault::FenceDown { for_ns } => {
                 if let Registers::Fenced(fence) = &mut self.registers {
                     fence.fail_until(now_ns + for_ns);

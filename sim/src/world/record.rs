@@ -5,7 +5,7 @@ use std::ops::Range;
 use replication::{Incarnation, Link};
 
 use crate::net::{Direction, LineId, Station};
-use crate::plan::Fault;
+use crate::plan::{Fault, Incident};
 use crate::time::MS;
 
 /// Time within which a node reacts to an unresponsive peer: the maximum detection timeout plus a few heartbeats.
@@ -71,6 +71,9 @@ impl FaultRecord {
             Fault::Reload { revision, .. } => (vec![Impact::Reload { revision }], 1),
             Fault::RollBack { .. } => (vec![Impact::Reload { revision: 0 }], 1),
             Fault::Switchover | Fault::Resize { .. } => (vec![Impact::Disturbance], 1),
+            Fault::Probes(Incident::BlockedPrimary) => {
+                (vec![Impact::Disturbance], Incident::DURATION_NS)
+            }
             Fault::Slow { for_ns, .. }
             | Fault::Misconfig { for_ns, .. }
             | Fault::CutRegister { for_ns, .. }

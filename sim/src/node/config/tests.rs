@@ -220,7 +220,7 @@ impl Values {
 fn every_service_and_pool_key_is_varied_or_exempt() {
     let mut values = Values::default();
     // These worlds take long to generate, and have no settings of their own.
-    let skipped = [Level::Routed, Level::Crowds, Level::Networks];
+    let skipped = [Level::Routed, Level::Crowds, Level::Networks, Level::Probes];
     for level in Level::EXTRA.into_iter().filter(|level| !skipped.contains(level)) {
         (0..300).for_each(|seed| values.add_plan(&Plan::at(level, seed)));
     }
