@@ -155,7 +155,7 @@ impl Cluster<'_> {
                     format!("{OUTDATED}, or run `holdfast reload --force` to go back to it")
                 } else {
                     format!(
-                        "{name} is down and has not loaded this file; start it, or run `holdfast reload --force` to \
+                        "{name} is down; start it with the same file, or run `holdfast reload --force` to \
                          continue without it"
                     )
                 });
@@ -207,7 +207,7 @@ impl Cluster<'_> {
         for peer in self.first.peers.iter() {
             let name = peer.name;
             let Some(beat) = peer.heartbeat().filter(|_| self.is_running(peer)) else {
-                obstacles.push(format!("{name} is down; run `systemctl start holdfast` there"));
+                obstacles.push(format!("{name} is down; give it the same file, and run `systemctl start holdfast` there"));
                 continue;
             };
             if beat.state == NodeState::Primary {
