@@ -61,7 +61,6 @@ fn pool_with_invalid_backends_is_rejected() {
         ("10.77.0.1:1", "", ["backend[0].address", "a node's own", "machine"]),
         ("10.77.0.2:1", "", ["backend[0].address", "a node's own", "machine"]),
         ("[fd77::5]:1", "", ["backend[0].address", "IP version", "cluster.vip"]),
-        ("10.0.5.11:1", "weight = 0", ["pool[0].backend", "weight", "weight = 1"]),
         ("10.0.5.11:1", "weight = 257", ["backend[0].weight", "257", "0 to 256"]),
         ("10.0.5.11:1", "weight = -1", ["backend[0].weight", "-1", "0 to 256"]),
     ] {
@@ -105,7 +104,6 @@ fn all_relay_errors_are_reported_together() {
     let message = with_tables(&tables).unwrap_err().to_string();
     let keys: Vec<_> = message.lines().map(|line| line.split(": ").nth(1).unwrap()).collect();
     let expected = [
-        "cluster.pool[0].backend",
         "cluster.pool[1].backend[0].address",
         "cluster.service[0].pool",
         "cluster.service[0].commit",

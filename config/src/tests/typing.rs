@@ -147,7 +147,7 @@ const BACKEND_LISTS: &[Replacement] = &[
     ("backend = \"10.77.0.21:5432\"", Rejected(&["backend", "backend = [{ name ="])),
     ("backends = [\"10.77.0.21:5432\"]", Rejected(&["backends", "backend = [{ name ="])),
     ("servers = [\"10.77.0.21:5432\"]", Rejected(&["servers", "backend = [{ name ="])),
-    ("", Rejected(&[":13: cluster.pool[0].backend: ", "0 backends"])),
+    ("", Accepted),
 ];
 
 const SERVICE_KEYS: &[Replacement] = &[
