@@ -31,6 +31,8 @@ pub struct Traffic {
     pub services: Outcomes,
     pub backends: Outcomes,
     pub checks: Outcomes,
+    /// Clients exhaust a limit on the SYNs to the backends, which can starve the checks of idle pools too.
+    pub is_rate_limited: bool,
 }
 
 /// A host's neighbor cache entry for a gateway.
@@ -61,6 +63,7 @@ impl Rounds {
         self.0.push_front(round);
         self.0.resize(TRAFFIC_ROUNDS, Round::default());
 
+        let is_rate_limited = self.0.iter().any(|round| round.traffic.is_rate_limited);
         PathResults {
             is_blocked: self.0.iter().take(LASTING_ROUNDS).all(|round| round.is_blocked),
             services: self.lasting(|round| round.services),
@@ -69,7 +72,11 @@ impl Rounds {
             served: Served {
                 services: self.served(|traffic| traffic.services),
                 backends: self.served(|traffic| traffic.backends),
-                checks: self.served(|traffic| traffic.checks),
+                checks: if is_rate_limited {
+                    u32::MAX
+                } else {
+                    self.served(|traffic| traffic.checks)
+                },
             },
         }
     }

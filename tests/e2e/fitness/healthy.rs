@@ -128,6 +128,19 @@ fn unusual_routes() {
 }
 
 #[test]
+#[ignore = "takes 30 s"]
+fn syn_limit_that_starves_the_health_checks_moves_nothing() {
+    let site = Site::start();
+    let _load = site.lab.spawn("load", BUSY);
+    elapse(2_000);
+
+    // On the primary, real clients get all tokens.
+    site.run("a", "rule forward ip saddr 254.72.0.0/15 tcp flags == syn drop");
+    elapse(20_000);
+    site.assert_no_alarm("the limit");
+}
+
+#[test]
 #[ignore = "takes 35 s"]
 fn reboot_of_the_gateway_and_the_backend_moves_nothing() {
     let site = Site::start();

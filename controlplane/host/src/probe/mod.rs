@@ -113,7 +113,7 @@ impl PathProber {
             ..Traffic::default()
         };
         self.excuse_rate_limit(&services, &mut traffic.services)?;
-        self.excuse_rate_limit(&backends, &mut traffic.backends)?;
+        traffic.is_rate_limited = self.excuse_rate_limit(&backends, &mut traffic.backends)?;
 
         let round = Round {
             is_blocked: is_blocked(services.iter().chain(&backends).chain(&clients)),

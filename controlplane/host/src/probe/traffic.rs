@@ -54,14 +54,14 @@ impl PathProber {
     }
 
     /// Adds the items whose SYN was lost to `served`, if the firewall also drops those of a listener that is served.
-    /// It then limits their rate, and a busy listener has used up the share of the idle ones.
+    /// It then limits their rate, and a busy listener has used up the share of the idle ones. Returns whether it does.
     pub(super) fn excuse_rate_limit(
         &mut self,
         tested: &[Tested],
         served: &mut Outcomes,
-    ) -> anyhow::Result<()> {
+    ) -> anyhow::Result<bool> {
         if !tested.iter().any(Tested::has_lost_syn) {
-            return Ok(());
+            return Ok(false);
         }
 
         // The first probes may have taken the last tokens, so the controls must come after all others.
@@ -75,7 +75,7 @@ impl PathProber {
         for tested in tested.iter().filter(|tested| is_limited && tested.has_lost_syn()) {
             served.add(tested.flow.item, true);
         }
-        Ok(())
+        Ok(is_limited)
     }
 
     fn is_near(&self, flow: &Flow) -> bool {

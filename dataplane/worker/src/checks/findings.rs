@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering};
 
 use arrayvec::ArrayVec;
 use crossbeam::channel::Sender;
@@ -63,6 +63,8 @@ pub(super) struct Remote {
     port: u16,
     /// The high and low halves of the address. It can change if the backend is configured by host name.
     addr: [AtomicU64; 2],
+    /// Whether a client's handshake with the checked port was reported since the current check began.
+    pub has_accepted_client: AtomicBool,
 }
 
 impl Remote {
@@ -76,7 +78,15 @@ impl Remote {
         let proxied = check.port_of(backend).is_none() && check.kind != CheckKind::Connect;
         let proxy_header = if proxied { pool.proxy_header } else { ProxyHeader::None };
         let (backend, addr) = (backend.clone(), [AtomicU64::new(0), AtomicU64::new(0)]);
-        let remote = Remote { host, backend, proxy_header, sources: Vec::new(), port, addr };
+        let remote = Remote {
+            host,
+            backend,
+            proxy_header,
+            sources: Vec::new(),
+            port,
+            addr,
+            has_accepted_client: AtomicBool::new(false),
+        };
         remote.set_addr(remote.backend.endpoint.addr);
         remote
     }
@@ -179,6 +189,16 @@ impl Findings {
     pub(super) fn record_connect(&self, now_us: u64, remote: usize, is_accepted: bool) {
         let mark = self.mark(self.remotes[remote].backend.endpoint);
         mark.into_iter().for_each(|mark| mark.record_check(now_us, is_accepted));
+    }
+
+    /// Records the backends that have accepted a client's connection.
+    pub(crate) fn record_clients(&self, accepting: &BTreeSet<Endpoint>) {
+        if accepting.is_empty() {
+            return;
+        }
+        for remote in self.remotes.iter().filter(|remote| accepting.contains(&remote.endpoint())) {
+            remote.has_accepted_client.store(true, Ordering::Relaxed);
+        }
     }
 
     /// Discards live marks, because some may come from shards that the node has dropped. The remaining shards publish

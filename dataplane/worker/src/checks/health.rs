@@ -58,6 +58,12 @@ impl Health {
         }
     }
 
+    /// Returns whether another failure would mark the backend as down.
+    pub fn would_go_down(&self, check: &PoolCheck) -> bool {
+        let failures = if self.last_passed { 1 } else { self.streak.saturating_add(1) };
+        self.is_up.is_none_or(|is_up| is_up && failures >= check.fall)
+    }
+
     /// Returns whether to ignore a check that has timed out while this node was losing frames.
     pub fn excuse_timeout(&mut self, now_us: u64) -> bool {
         now_us < *self.excused_since_us.get_or_insert(now_us) + MAX_EXCUSED_US

@@ -1,6 +1,7 @@
 //! Performs the health checks, using a small shard as the TCP client. It does no I/O and runs on the main worker.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use engine::addr::{Addr, Endpoint};
 use engine::content::Content;
@@ -93,6 +94,7 @@ struct Running {
     timeout_us: u64,
     /// Index of the message whose response is awaited.
     message_index: usize,
+    is_connected: bool,
     has_result: bool,
     /// Number of bytes received and discarded after the result was recorded.
     discarded: usize,
@@ -429,6 +431,7 @@ impl Prober {
                 Err(_) => return,
             };
             self.findings.register_flow(local.port, index);
+            self.findings.remotes[index].has_accepted_client.store(false, Relaxed);
             self.owners[id.0 as usize] = index as u32;
 
             let target = &mut self.targets[index];
@@ -442,6 +445,7 @@ impl Prober {
                 end: None,
                 timeout_us,
                 message_index: 0,
+                is_connected: false,
                 has_result: false,
                 discarded: 0,
                 loss_reports: self.loss_reports,
@@ -470,6 +474,15 @@ impl Prober {
             }
         }
         if running.has_result {
+            return;
+        }
+
+        // Real handshakes outrank a lost one. They are reported late, so excusing the earlier
+        // failures too would delay the detection of a backend that has just died.
+        if !running.is_connected
+            && self.findings.remotes[index].has_accepted_client.load(Relaxed)
+            && target.health.would_go_down(&self.findings.checks[target.check])
+        {
             return;
         }
 
@@ -525,6 +538,7 @@ impl Prober {
         let target = &mut self.targets[index];
         let Some(running) = &mut target.running else { return };
         let check = &self.findings.checks[target.check];
+        running.is_connected = true;
         target.due_us +=
             check.timeout_us - std::mem::replace(&mut running.timeout_us, check.timeout_us);
         if check.kind == CheckKind::Connect {

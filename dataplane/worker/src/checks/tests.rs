@@ -696,3 +696,20 @@ fn earlier_frame_loss_does_not_delay_detection() {
     world.run_for(3_000_000);
     assert_eq!(world.status(), (Some(false), Some(Fault::NoResponse)));
 }
+
+#[test]
+fn accepted_clients_outrank_only_a_lost_handshake() {
+    for (is_dead, is_up) in [(true, true), (false, false)] {
+        // The backend either ignores the check's SYN, or never responds to its request.
+        let script = Script { is_dead, ..Script::default() };
+        let mut world = World::new(check(CheckKind::Redis), PORT, script);
+        for _ in 0..100 {
+            world.findings.record_clients(&[world.findings.remotes[0].endpoint()].into());
+            world.run_for(100_000);
+        }
+        assert_eq!(world.status().0 != Some(false), is_up);
+
+        world.run_for(3_000_000);
+        assert_eq!(world.status(), (Some(false), Some(Fault::NoResponse)));
+    }
+}

@@ -85,8 +85,12 @@ impl<N: Nic> Group<N> {
     }
 
     fn traffic(&self, io: &mut Io<N>) -> TrafficSample {
+        let syns = io.syns.take();
+        let accepting = syns.iter().filter(|syn| syn.is_reply).map(|syn| syn.flow.remote);
+        self.monitor.findings.record_clients(&accepting.collect());
+
         let pools = self.shards().take(1).flat_map(Shard::backends);
-        TrafficSample { syns: io.syns.take(), backends: pools.map(Iterator::collect).collect() }
+        TrafficSample { syns, backends: pools.map(Iterator::collect).collect() }
     }
 
     fn read_latency(after: AfterReading, now_us: u64, io: &mut Io<N>) -> LatencySummary {

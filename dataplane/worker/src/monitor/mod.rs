@@ -33,7 +33,7 @@ use self::watch::Watch;
 const SYNC_INTERVAL_US: u64 = 10_000;
 
 pub(crate) struct Monitor<F> {
-    findings: Arc<Findings>,
+    pub findings: Arc<Findings>,
     runs_checks: bool,
     /// The checker, present on the main worker if any checks are configured.
     checker: Option<Checker<F>>,
