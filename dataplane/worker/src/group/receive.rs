@@ -247,11 +247,11 @@ impl<N: Nic> Group<N> {
         let replica = &mut self.replica;
         let class = classify(frame.bytes(), checksum, &io.ports.at(path).local);
         // A frame that a peer has passed on is addressed to the node, and has not crossed this host.
-        if let Class::Segment { is_syn: true, hash, ref packet, .. } = class
+        if let Class::Segment { is_syn: true, ref packet, .. } = class
             && io.syns.is_open()
             && (replica.routed.is_none() || is_addressed_to(&frame, replica.ownership.vmac))
         {
-            io.syns.record(&frame.bytes()[packet.clone()], hash, replica.ownership.serves());
+            io.syns.record(&frame.bytes()[packet.clone()], replica.ownership.serves());
         }
 
         match class {

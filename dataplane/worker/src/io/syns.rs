@@ -3,7 +3,9 @@
 //! The shards' counters cannot replace it. They include the packets that other nodes have received,
 //! and those of established connections, which may bypass the host's firewall.
 
-use engine::addr::Flow;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+
+use engine::addr::{Addr, Flow};
 use engine::wire::Checksums;
 use engine::wire::segment::Segment;
 
@@ -23,12 +25,14 @@ pub struct ReceivedSyn {
 pub(crate) struct SynSample {
     slots: Box<[Option<ReceivedSyn>]>,
     budget: u32,
+    /// Changes with each sample, so that two networks do not always share a slot.
+    salt: u64,
 }
 
 impl SynSample {
     /// Creates a sample that stays empty until it is first [taken](Self::take).
     pub fn new() -> SynSample {
-        SynSample { slots: vec![None; 1 << SLOT_BITS].into(), budget: 0 }
+        SynSample { slots: vec![None; 1 << SLOT_BITS].into(), budget: 0, salt: 0 }
     }
 
     #[inline(always)]
@@ -36,10 +40,10 @@ impl SynSample {
         self.budget > 0
     }
 
-    /// Records a validated packet with the flow hash `hash`. A SYN-ACK counts only if this node
+    /// Records a validated packet. A SYN-ACK counts only if this node
     /// `serves`, because another node has sent the SYN otherwise.
     #[cold]
-    pub fn record(&mut self, packet: &[u8], hash: u32, serves: bool) {
+    pub fn record(&mut self, packet: &[u8], serves: bool) {
         self.budget = self.budget.saturating_sub(1);
         let Ok(Segment { flow, flags, .. }) = Segment::parse(packet, Checksums::Trusted) else {
             return;
@@ -54,13 +58,22 @@ impl SynSample {
         let key = u32::from_be_bytes([a, b, c, d]) ^ u32::from(listener.port) << 16;
         // This is Fibonacci hashing, which spreads consecutive addresses and ports evenly.
         let first = key.wrapping_mul(0x9e37_79b9) >> (u32::BITS - SLOT_BITS);
-        let offset = if is_reply { 0 } else { hash % SLOTS_PER_SERVICE };
+        let offset = if is_reply { 0 } else { self.slot_of_network(flow.remote.addr) };
         self.slots[(first ^ offset) as usize] = Some(ReceivedSyn { flow, is_reply });
+    }
+
+    /// A busy client network fills only one of its service's slots, so that it does not hide the others.
+    fn slot_of_network(&self, client: Addr) -> u32 {
+        let host_bits = if client.is_ipv4() { 8 } else { 64 };
+        let network = u128::from_be_bytes(client.octets()) >> host_bits;
+        let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one((network, self.salt));
+        hash as u32 % SLOTS_PER_SERVICE
     }
 
     /// Returns the sample, and starts the next one.
     pub fn take(&mut self) -> Vec<ReceivedSyn> {
         self.budget = BUDGET;
+        self.salt += 1;
         self.slots.iter_mut().filter_map(Option::take).collect()
     }
 }
