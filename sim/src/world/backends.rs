@@ -261,7 +261,15 @@ impl World {
             && job.has_received_nothing()
             && self.may_fail_over(start_ns..start_ns + S)
             && self.record.has_lan_fault(start_ns + 3 * S..start_ns + 3 * S + S / 4);
-        has_timed_out || self.may_seem_down(start_ns, checked_ns)
+
+        // With direct return, a client that misses every SYN-ACK looks like a backend that sends none.
+        let has_missed_replies = self.plan.is_direct()
+            && job.times.connected_ns.is_none()
+            && job.lost_ns().is_some_and(|lost_ns| lost_ns >= start_ns + 5 * S)
+            && [0, S, 3 * S].iter().all(|sent_ns| {
+                self.record.may_miss_frames(job.host, job.times.started_ns + sent_ns)
+            });
+        has_timed_out || has_missed_replies || self.may_seem_down(start_ns, checked_ns)
     }
 
     /// Returns whether node faults may have made healthy backends fail a connection since `start_ns`, or a health check

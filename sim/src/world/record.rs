@@ -62,6 +62,9 @@ impl FaultRecord {
             Fault::RoutingDown { node, for_ns } => {
                 (vec![Impact::Line((Station::Lan(node), Direction::In))], for_ns)
             }
+            Fault::Unplug { host, for_ns } => {
+                (vec![Impact::Line((Station::Host(host), Direction::In))], for_ns)
+            }
             Fault::BlockPeer { node, peer, for_ns } => {
                 (vec![Impact::Blocked { node, peer }], for_ns)
             }
@@ -144,6 +147,13 @@ impl FaultRecord {
     /// Returns whether a node's line to the service LAN was impaired at some time in `during`.
     pub fn has_lan_fault(&self, during: Range<u64>) -> bool {
         self.has(&during, |impact| matches!(impact, Impact::Line((Station::Lan(_), _))))
+    }
+
+    /// Returns whether the line to a client's host was impaired at `at_ns`.
+    pub fn may_miss_frames(&self, host: usize, at_ns: u64) -> bool {
+        self.has(&(at_ns..at_ns), |impact| {
+            impact == Impact::Line((Station::Host(host), Direction::In))
+        })
     }
 
     pub fn is_lan_impaired(&self, node: usize, at_ns: u64) -> bool {
