@@ -48,3 +48,14 @@ fn check_fails_on_all_nodes_after_restarts_with_an_impossible_change() {
     }
     verify(&lab, &clients);
 }
+
+#[test]
+fn peer_that_has_just_died_does_not_count_as_running() {
+    let lab = Lab::up().set("LAB_DETECTION_MS", "3000").set("LAB_LONE_START_MS", "30000");
+    lab.run(&["start"]);
+    edit(&lab, "a", MORE_CONNECTIONS);
+
+    lab.signal("b", harness::Signal::STOP);
+    let (succeeded, text) = reload(&lab, "a", &[]);
+    assert!(!succeeded && text.contains("b is down"), "{text}");
+}

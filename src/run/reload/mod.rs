@@ -40,7 +40,7 @@ use config::{
     content_loader, content_manifest,
 };
 pub use report::ReloadParts;
-use report::{key_changes, refusal, wait};
+use report::{await_heartbeats, key_changes, refusal, wait};
 
 /// Number of recently offered configurations to retain, since the nodes may still agree on any of them.
 const MAX_OFFERED: usize = 4;
@@ -294,6 +294,7 @@ impl ConfigStore {
         let proposal = self.propose(file, &current, node, warnings)?;
         TlsServices::load(&proposal.config, warnings).map_err(RequestError::Conflict)?;
 
+        await_heartbeats(node)?;
         let offer = proposal.offer.clone();
         let outcome =
             node.control(move |control, now_us| control.node.preview_reload(now_us, offer, stamp))?;

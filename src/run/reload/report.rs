@@ -7,7 +7,7 @@ use std::{
 
 use admin::{KeyChange, ReloadMismatch, ReloadReport, RequestError};
 use config::changes::{Change, Effect};
-use controlplane::{OfferMismatch, Outcome, manifest::difference};
+use controlplane::{OfferMismatch, Outcome, manifest::difference, status::PeerStatus};
 use serde::{Deserialize, Serialize};
 
 use crate::{commands::reload::describe, output::warnings, run::api::Sources};
@@ -76,6 +76,7 @@ pub fn wait(
     needs_switchover: bool,
 ) -> Result<ReloadReport, RequestError> {
     let began = Instant::now();
+    let mut has_tested_peers = false;
     loop {
         let (view, shards_use_it) = node.progress(number.unwrap_or(0))?;
         let is_applied = view.outcome == Outcome::InEffect && (shards_use_it || number.is_none());
@@ -85,6 +86,11 @@ pub fn wait(
             Outcome::InEffect if !is_applied => (Outcome::Applying, false, SHARDS_TIMEOUT),
             Outcome::Applying => {
                 (Outcome::Applying, needs_switchover || number.is_none(), OUTCOME_TIMEOUT)
+            }
+            Outcome::Waiting(_) if !has_tested_peers => {
+                await_heartbeats(node)?;
+                has_tested_peers = true;
+                continue;
             }
             outcome => (outcome, has_diffs, OUTCOME_TIMEOUT),
         };
@@ -99,6 +105,23 @@ pub fn wait(
             });
         }
         thread::sleep(POLL_INTERVAL);
+    }
+}
+
+/// Waits until each peer has sent another heartbeat or has timed out. One that has just stopped would otherwise still
+/// count as running.
+pub fn await_heartbeats(node: &Sources) -> Result<(), RequestError> {
+    let began = Instant::now();
+    loop {
+        thread::sleep(POLL_INTERVAL);
+        let waited_us = began.elapsed().as_micros() as u64;
+        let is_known = |peer: &PeerStatus| {
+            let mut ages_us = peer.paths().filter_map(|path| path.last_heard_us_ago);
+            !peer.is_reachable() || ages_us.any(|age_us| age_us < waited_us)
+        };
+        if node.members()?[0].peers.iter().all(is_known) {
+            return Ok(());
+        }
     }
 }
 
