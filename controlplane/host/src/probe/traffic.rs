@@ -64,13 +64,19 @@ impl PathProber {
             return Ok(false);
         }
 
-        // The first probes may have taken the last tokens, so the controls must come after all others.
-        let flows = tested.iter().map(|tested| tested.flow);
-        let controls =
-            self.test(flows.filter(|flow| served.passed >> (flow.item % 32) & 1 != 0).collect())?;
+        // The first probes may have taken the last tokens, so the controls must come after all others. Repeating them
+        // takes tokens from the clients, which is worthwhile only if an idle item needs the excuse.
+        let is_served = |tested: &&Tested| served.passed >> (tested.flow.item % 32) & 1 != 0;
+        let mut controls = Vec::from_iter(tested.iter().filter(is_served));
+        let repeated;
+        if tested.iter().any(|tested| tested.has_lost_syn() && !is_served(&tested)) {
+            repeated = self.test(controls.iter().map(|tested| tested.flow).collect())?;
+            controls = repeated.iter().collect();
+        }
+
         let is_limited = controls
             .chunk_by(|one, other| listener(&one.flow) == listener(&other.flow))
-            .any(|probes| probes.iter().all(Tested::has_lost_syn));
+            .any(|probes| probes.iter().all(|probe| probe.has_lost_syn()));
 
         for tested in tested.iter().filter(|tested| is_limited && tested.has_lost_syn()) {
             served.add(tested.flow.item, true);
