@@ -92,6 +92,18 @@ impl Rollout {
             return Outcome::Applying;
         }
 
+        // An unreachable peer may be serving, and a forced file does not replace its configuration.
+        let serves_alone = first.state == NodeState::Primary && !first.in_sync.contains(&true);
+        let is_cut_off = !serves_alone
+            && first.peers.iter().any(|peer| peer.is_silent(now_us))
+            && first.peers.reachable(now_us).all(|(_, beat)| !beat.state.holds_service());
+        if is_cut_off && self.absent_since_force.is_some() {
+            return Outcome::Blocked(
+                "this node is cut off from its peers; repeat `holdfast reload --force` once it has rejoined or serves alone"
+                    .into(),
+            );
+        }
+
         let is_drained = self.drain == Some(DrainOwner::Operator);
         let cluster = Cluster { now_us, first, is_drained };
         let Some(entry) = next else { return cluster.outcome_of_running_file() };
