@@ -23,8 +23,17 @@ pub(super) fn plan(seed: u64) -> Plan {
         }
     }
 
+    // A node misses a change entirely only if the last holder of the connections stops too.
+    let steps = steps(plan.machines.len(), random);
+    let misses_change = steps
+        .windows(2)
+        .any(|pair| matches!(pair, [Fault::Restart { .. }, Fault::RollBack { .. }]));
+    if misses_change {
+        (plan.faults, plan.may_lose_state) = (Vec::new(), true);
+    }
+
     let mut at_ns = 0;
-    for fault in steps(plan.machines.len(), random) {
+    for fault in steps {
         at_ns += random.between(50, 400) * MS;
         plan.add_faults([(at_ns, fault)]);
     }

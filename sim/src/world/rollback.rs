@@ -2,11 +2,13 @@
 
 use controlplane::{FileStamp, History, Origin, Outcome};
 
-use super::World;
+use super::{CheckResult, World};
 use crate::node::Reply;
-use crate::time::MS;
+use crate::time::{MS, S};
 
 const POLL_INTERVAL_NS: u64 = 20 * MS;
+/// The time that the nodes get to agree on a configuration after a cold start.
+const AGREEMENT_NS: u64 = 10 * S;
 
 /// The command that waits for a forced file to take effect.
 pub(super) struct Rollback {
@@ -64,6 +66,14 @@ impl World {
             }
             _ => {}
         }
+    }
+
+    /// Checks a world that has lost its connections, which excuses everything except the rollback.
+    pub(super) fn check_rollback_after_loss(&mut self) -> CheckResult {
+        if self.rollback.is_some() {
+            self.run_until(self.now_ns + AGREEMENT_NS)?;
+        }
+        self.undone_rollback().map_or(Ok(()), Err)
     }
 
     /// Describes a node that runs the bad change, although all nodes are back after a successful rollback.
