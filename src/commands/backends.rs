@@ -10,7 +10,6 @@ use admin::{
     UnreachedGroup,
 };
 use anyhow::{Context, bail, ensure};
-use serde_json::Value;
 
 use crate::{
     cli::{BackendsAction, BackendsArgs},
@@ -34,7 +33,11 @@ pub fn backends(args: &BackendsArgs) -> anyhow::Result<ExitCode> {
     let pools = &status.pools;
     let text = match (args.json, status.knows_counts()) {
         (true, true) => serde_json::to_string(pools)? + "\n",
-        (true, false) => format!("{}\n", without_counts(pools)?),
+        (true, false) => {
+            let mut json = serde_json::to_value(pools)?;
+            status::summary::clear_backend_counts(&mut json);
+            format!("{json}\n")
+        }
         (false, knows_counts) => {
             render(pools, knows_counts)
                 + &weight_mismatches(pools, &status.groups)
@@ -43,19 +46,6 @@ pub fn backends(args: &BackendsArgs) -> anyhow::Result<ExitCode> {
     };
     io::stdout().write_all(text.as_bytes())?;
     Ok(ExitCode::SUCCESS)
-}
-
-/// Replaces the counts with null, so that no script takes a backend for unused.
-fn without_counts(pools: &[PoolStatus]) -> serde_json::Result<Value> {
-    let mut json = serde_json::to_value(pools)?;
-    for pool in json.as_array_mut().into_iter().flatten() {
-        for backend in pool["backends"].as_array_mut().into_iter().flatten() {
-            for count in ["connections", "opened", "failed", "bytes_to", "bytes_from"] {
-                backend[count] = Value::Null;
-            }
-        }
-    }
-    Ok(json)
 }
 
 /// Builds the backend command from the arguments. Returns `None` for `list`.

@@ -40,7 +40,7 @@ mod tests {
     use serde_json::{json, to_value};
 
     use super::*;
-    use crate::commands::status::{Summary, testing};
+    use crate::commands::status::{summary::Summary, testing};
 
     #[test]
     fn each_group_has_a_table_row_and_a_json_entry() {

@@ -6,7 +6,7 @@ pub mod ports;
 mod reload;
 mod render;
 pub mod services;
-mod summary;
+pub mod summary;
 #[cfg(test)]
 pub mod testing;
 mod tls;
@@ -27,7 +27,6 @@ use crate::{
     exit::{Failure, PROBLEM},
 };
 pub use render::role;
-use summary::Summary;
 pub use summary::is_healthy;
 
 /// Moves the cursor home and clears the screen, as `watch` does between updates.
@@ -88,7 +87,7 @@ fn state(
 ) -> anyhow::Result<String> {
     let now = client.status().map_err(|error| failure(&error))?;
     let text = if args.json {
-        serde_json::to_string(&Summary::new(&now))? + "\n"
+        summary::to_json(&now)? + "\n"
     } else {
         render::render(&now, previous.as_ref())
     };

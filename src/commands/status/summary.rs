@@ -6,6 +6,32 @@ use controlplane::{
     status::{Gate, PeerStatus},
 };
 use serde::Serialize;
+use serde_json::Value;
+
+/// Returns the output of `holdfast status --json`.
+pub fn to_json(status: &Status) -> serde_json::Result<String> {
+    let summary = Summary::new(status);
+    if status.knows_counts() {
+        return serde_json::to_string(&summary);
+    }
+
+    let mut json = serde_json::to_value(summary)?;
+    if let Some(pools) = json.pointer_mut("/details/pools") {
+        clear_backend_counts(pools);
+    }
+    Ok(json.to_string())
+}
+
+/// Replaces the counts in a list of pools with null, so that no script takes a backend for unused.
+pub fn clear_backend_counts(pools: &mut Value) {
+    for pool in pools.as_array_mut().into_iter().flatten() {
+        for backend in pool["backends"].as_array_mut().into_iter().flatten() {
+            for count in ["connections", "opened", "failed", "bytes_to", "bytes_from"] {
+                backend[count] = Value::Null;
+            }
+        }
+    }
+}
 
 #[derive(Debug, Serialize)]
 pub struct Summary<'a> {
@@ -112,4 +138,24 @@ impl Takeover {
 /// Returns whether the node is in sync in every group that needs it.
 pub fn is_healthy(status: &Status) -> bool {
     status.member.pair_in_sync || status.member.standby
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands::status::testing;
+
+    #[test]
+    fn node_without_state_prints_null_for_the_connections_of_a_backend() {
+        for (state, expected) in [(NodeState::Primary, 5.into()), (NodeState::Spare, Value::Null)] {
+            let mut status = testing::primary();
+            status.member.state = state;
+
+            let json: Value = serde_json::from_str(&to_json(&status).unwrap()).unwrap();
+            assert_eq!(
+                json["details"]["pools"][0]["backends"][0].get("connections"),
+                Some(&expected)
+            );
+        }
+    }
 }
