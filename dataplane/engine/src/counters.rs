@@ -90,6 +90,8 @@ counters! {
         deferred_turns,
         /// TLS sessions that the client ended with a FIN but no `close_notify`, so that their data may be incomplete.
         missing_close_notifies,
+        /// Segments dropped because buffers were low, and their relay already held more than its share.
+        over_buffer_share,
     }
 }
 

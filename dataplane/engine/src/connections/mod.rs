@@ -28,7 +28,7 @@ use crate::settings::Settings;
 use crate::snapshot::{Reader, SnapshotError};
 use crate::tcp::stream::Stream;
 use crate::tcp::tcb::{Tcb, TcbFlags};
-use crate::tcp::{Shared, context, timers};
+use crate::tcp::{Shared, context, sizing, timers};
 use crate::time::Instant;
 
 /// Mutable access to those tables.
@@ -92,7 +92,9 @@ impl Connections<'_> {
 
     /// Opens a connection on an unused flow (RFC 9293 3.10.1), unless no slot is free.
     pub fn open(&mut self, flow: Flow, service: u16) -> Option<u32> {
-        let id = self.insert(Tcb::active(flow, self.now, self.config, service))?;
+        let mut tcb = Tcb::active(flow, self.now, self.config, service);
+        sizing::begin(&mut tcb, &context!(self));
+        let id = self.insert(tcb)?;
         self.shared.counters.active_opens += 1;
         Some(id)
     }

@@ -10,6 +10,7 @@ use crate::pool::Pool;
 use crate::service::relay::{Phase, Relay, Side};
 use crate::settings::Settings;
 use crate::snapshot::ensure;
+use crate::tcp::sizing;
 use crate::tcp::tcb::{Tcb, TcbFlags};
 
 impl Relays {
@@ -17,6 +18,7 @@ impl Relays {
     pub fn check(
         &self,
         config: &Settings,
+        revision: u8,
         slots: &Slots,
         pools: &[Pool],
         forwarded: &ForwardTable,
@@ -35,7 +37,7 @@ impl Relays {
 
             // The standby table checks the legs of its mirrors.
             if !self.replays.standbys.mirrors(slots.owner_of(id), id) {
-                self.check_leg(config, slots, id, tcb, relay)?;
+                self.check_leg(config, revision, slots, id, tcb, relay)?;
             }
         }
 
@@ -57,6 +59,7 @@ impl Relays {
     fn check_leg(
         &self,
         config: &Settings,
+        revision: u8,
         slots: &Slots,
         id: u32,
         tcb: &Tcb,
@@ -90,8 +93,8 @@ impl Relays {
             return Ok(());
         }
 
-        let limit = config.services[usize::from(tcb.service)].send_buffer_bytes;
-        let is_full = other_tcb.send.len() + BLOCK_BYTES as u64 > limit.into();
+        let limit = sizing::min_send_limit(&config.services[usize::from(tcb.service)], revision);
+        let is_full = other_tcb.send.len() + BLOCK_BYTES as u64 > limit;
         let withholds_fin = tcb.recv.is_empty() && tcb.has(TcbFlags::INPUT_ENDED);
         let withholds_data = !tcb.recv.is_empty() && !is_full;
         ensure(!withholds_fin && !withholds_data, "backlog of unrelayed data")

@@ -14,9 +14,8 @@ use super::opening::age_ms;
 use crate::connections::{End, NONE, Slots, end};
 use crate::relay::RelayContext;
 use crate::service::relay::{Phase, Side, Why};
-use crate::tcp::stream::Stream;
 use crate::tcp::tcb::{Tcb, TcbFlags};
-use crate::tcp::{State, context};
+use crate::tcp::{State, context, sizing};
 
 #[inline(always)]
 fn has_input(leg: &Tcb) -> bool {
@@ -85,13 +84,10 @@ impl RelayContext<'_> {
 
         let mut context = context!(self);
         context.charge_to(source);
-        let space = if is_closed {
-            // The source leg is about to be removed, so its data must be moved regardless of the limit.
-            u64::MAX
-        } else {
-            let limit = u64::from(context.service(target).send_buffer_bytes);
-            limit.saturating_sub(target.send.len())
-        };
+        // A closed source is about to be removed, so its data must be moved regardless of the limit.
+        let min_limit = sizing::min_send_limit(context.service(target), context.shared.revision);
+        let takes_all = is_closed || target.send.len() + source.recv.len() as u64 <= min_limit;
+        let space = if takes_all { u64::MAX } else { sizing::send_room(target, &context) };
         let buffers = &mut context.shared.buffers;
         let moved = target.send.take_blocks(buffers, &mut source.recv, space);
 
@@ -99,7 +95,8 @@ impl RelayContext<'_> {
         let sends_fin = source.has(TcbFlags::INPUT_ENDED) && source.recv.is_empty();
         target.set_to(TcbFlags::CLOSING, sends_fin);
         if moved > 0 {
-            Stream::new(source, context).on_consumed(moved);
+            sizing::on_relayed(source, &mut context, moved, |cx| sizing::send_room(target, cx));
+            sizing::prepare_for_response(target, source, &context);
         }
         if moved == 0 && !sends_fin {
             return;
@@ -229,7 +226,7 @@ impl RelayContext<'_> {
             context.charge_to(tcb);
             let unread = tcb.recv.len();
             tcb.recv.clear(&mut context.shared.buffers.blocks);
-            Stream::new(tcb, context).on_consumed(unread);
+            sizing::on_relayed(tcb, &mut context, unread, |_| u64::MAX);
         }
         let all_acknowledged = if relay.phase == Phase::Resetting {
             tcb.unsent() == 0 && tcb.snd_una == tcb.snd_nxt

@@ -43,6 +43,12 @@ pub struct ServiceSettings {
     /// The maximum receive buffer size of a connection. The window grows up to this size on demand.
     #[serde(default = "default_recv_buffer_bytes")]
     pub recv_buffer_bytes: u32,
+    /// A relay sizes its send queues automatically if `send_buffer_bytes` has its default, unless this is set.
+    #[serde(skip)]
+    pub fixes_send_buffer: bool,
+    /// A relay sizes its receive windows automatically if `recv_buffer_bytes` has its default, unless this is set.
+    #[serde(skip)]
+    pub fixes_recv_buffer: bool,
     /// The initial receive buffer size, which is also the first advertised window.
     #[serde(default = "default_initial_recv_buffer_bytes")]
     pub initial_recv_buffer_bytes: u32,
@@ -89,6 +95,8 @@ impl ServiceSettings {
             keepalive: None,
             send_buffer_bytes: default_send_buffer_bytes(),
             recv_buffer_bytes: default_recv_buffer_bytes(),
+            fixes_send_buffer: false,
+            fixes_recv_buffer: false,
             initial_recv_buffer_bytes: default_initial_recv_buffer_bytes(),
             backlog: default_backlog(),
             cookies_above: default_cookies_above(),
@@ -112,6 +120,16 @@ impl ServiceSettings {
     #[must_use]
     pub fn uses_cookies(&self) -> bool {
         self.cookies_above < self.backlog
+    }
+
+    #[inline]
+    pub(crate) fn has_automatic_send_buffer(&self) -> bool {
+        self.send_buffer_bytes == default_send_buffer_bytes() && !self.fixes_send_buffer
+    }
+
+    #[inline]
+    pub(crate) fn has_automatic_recv_buffer(&self) -> bool {
+        self.recv_buffer_bytes == default_recv_buffer_bytes() && !self.fixes_recv_buffer
     }
 }
 

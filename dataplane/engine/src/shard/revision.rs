@@ -19,6 +19,7 @@
 //!   returns the connections to a backend that is added again.
 //! - A relay survives while its backend holds the connection only as a SYN cookie.
 //! - The node's own [frame loss](super::frame_loss) extends the connect timeout of a relay.
+//! - A relay [sizes](crate::tcp::sizing) its buffers by what it delivers.
 
 use super::Shard;
 use crate::time::Instant;
@@ -38,6 +39,7 @@ impl Shard {
         self.now = self.now.max(now);
         if self.revision() >= 2 && revision < 2 {
             self.relays().forget_removed_backends();
+            self.end_automatic_sizing();
         }
         self.shared.revision = revision.min(REVISION);
         self.relays().reassign_sources();

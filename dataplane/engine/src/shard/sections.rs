@@ -47,6 +47,10 @@ const QUEUED: u16 = 14;
 const REMOVED_BACKENDS: u16 = 15;
 /// The section that holds the time of the last [frame loss](super::frame_loss).
 const FRAME_LOSS: u16 = 16;
+/// The section that holds the state of the [automatic windows](crate::tcp::sizing).
+const WINDOWS: u16 = 17;
+/// The section that lists the services whose buffers are fixed at the default sizes.
+const FIXED_BUFFERS: u16 = 18;
 
 impl Shard {
     pub(super) fn save_sections(&self, out: &mut Writer<'_>) {
@@ -61,6 +65,10 @@ impl Shard {
         save_section(PAUSED, out, |out| self.forwarding.save_paused(out));
         save_section(QUEUED, out, |out| self.forwarding.queued.save(out));
         save_section(REMOVED_BACKENDS, out, |out| save_removed(&self.pools, out));
+        save_section(WINDOWS, out, |out| self.save_windows(out));
+        if self.revision() >= 2 {
+            save_section(FIXED_BUFFERS, out, |out| self.save_fixed_buffers(out));
+        }
         if let Some(at) = self.shared.frame_loss_at {
             save_section(FRAME_LOSS, out, |out| out.u64(at.as_micros()));
         }
@@ -94,6 +102,8 @@ impl Shard {
                 PAUSED => self.forwarding.restore_paused(&mut Reader::new(body))?,
                 QUEUED => self.forwarding.queued.restore(&mut Reader::new(body))?,
                 REMOVED_BACKENDS => restore_removed(&mut self.pools, &mut Reader::new(body))?,
+                WINDOWS => self.restore_windows(&mut Reader::new(body))?,
+                FIXED_BUFFERS => self.restore_fixed_buffers(&mut Reader::new(body))?,
                 FRAME_LOSS => {
                     let at_us = Reader::new(body).u64("time of frame loss")?;
                     self.shared.frame_loss_at = Some(Instant::from_micros(at_us));

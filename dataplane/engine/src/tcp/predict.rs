@@ -17,7 +17,7 @@ use crate::tcp::scoreboard::{Controls, Sent};
 use crate::tcp::stream::{Event, blocks_for, dispatch};
 use crate::tcp::tcb::{Tcb, TcbFlags};
 use crate::tcp::timers::NEVER;
-use crate::tcp::{Context, State, ack, inherited, receive, transmit};
+use crate::tcp::{Context, State, ack, inherited, receive, sizing, transmit};
 use crate::wire::plain::{Fields, Plain, PlainHeader, header_words};
 use crate::wire::segment::Segment;
 use crate::wire::tcp::{Flags, Timestamps};
@@ -82,7 +82,7 @@ fn is_steady_state(tcb: &Tcb) -> bool {
         && tcb.recovery.frto == Frto::Off
         && tcb.recovery.dup_acks == 0
         && tcb.rack.is_idle()
-        && tcb.kicked_at.is_none()
+        && tcb.kicked_at == NEVER
         && tcb.assembler.is_empty()
 }
 
@@ -159,7 +159,9 @@ fn has_room_for(tcb: &Tcb, cx: &Context<'_>, payload: &[u8]) -> bool {
     if payload.len() as i64 > i64::from(tcb.rcv_adv.distance(tcb.rcv_nxt)) {
         return false;
     }
-    payload.is_empty() || cx.shared.buffers.blocks.free() as usize >= blocks_for(payload.len())
+    payload.is_empty()
+        || cx.shared.buffers.blocks.free() as usize >= blocks_for(payload.len())
+            && !sizing::is_hoarding(tcb, cx)
 }
 
 /// Handles an ACK for the oldest segment in flight. Equivalent to `ack::process` for this case.

@@ -10,8 +10,9 @@ use crate::tcp::rack::Rack;
 use crate::tcp::recovery::Recovery;
 use crate::tcp::rto::Rtt;
 use crate::tcp::scoreboard::SentQueue;
+use crate::tcp::sizing::WindowSizing;
 use crate::tcp::state::State;
-use crate::tcp::timers::Deadlines;
+use crate::tcp::timers::{Deadlines, NEVER};
 use crate::tcp::{ecn, isn};
 use crate::time::Instant;
 use crate::wire::segment::{Segment, ip_header_len};
@@ -159,9 +160,11 @@ pub(crate) struct Tcb {
     pub rtt: Rtt,
     pub deadlines: Deadlines,
     pub recovery: Recovery,
-    /// The number of bytes that the service may leave unread before the window closes.
+    /// The number of bytes that the service may leave unread before the window closes. With automatic sizing, this is
+    /// the largest limit so far, which bounds what the peer may still send.
     pub rcv_limit: u32,
-    /// Bytes that the service has consumed since `rcv_limit` last grew.
+    pub sizing: WindowSizing,
+    /// Bytes that the service has consumed since `rcv_limit` last grew. With automatic sizing, this sum decays instead.
     pub rcv_consumed: u32,
     /// The largest window that the peer has advertised, in bytes (RFC 9293 3.8.6.2.1, Max(SND.WND)).
     pub max_window: u32,
@@ -193,8 +196,8 @@ pub(crate) struct Tcb {
     pub sent_at: Instant,
     /// The time when data last made progress in either direction.
     pub progress_at: Instant,
-    /// The time of the kick after a takeover. Earlier segments may never have reached the wire.
-    pub kicked_at: Option<Instant>,
+    /// The time of the kick after a takeover, or [`NEVER`]. Earlier segments may never have reached the wire.
+    pub kicked_at: Instant,
     pub bytes_in: u64,
     pub bytes_out: u64,
     pub retransmissions: u32,
@@ -272,6 +275,7 @@ impl Tcb {
             deadlines: Deadlines::default(),
             recovery: Recovery::new(iss),
             rcv_limit: initial_recv_limit(service),
+            sizing: WindowSizing::OFF,
             rcv_consumed: 0,
             max_window: 0,
             recv: Chain::default(),
@@ -290,7 +294,7 @@ impl Tcb {
             opened_at: now,
             sent_at: now,
             progress_at: now,
-            kicked_at: None,
+            kicked_at: NEVER,
             bytes_in: 0,
             bytes_out: 0,
             retransmissions: 0,
@@ -342,7 +346,7 @@ impl Tcb {
             self.rcv_scale = 0;
         }
 
-        let window = self.rcv_limit.min(0xffff);
+        let window = self.window_limit().min(0xffff);
         // Later segments advertise our SYN's window in scaled form, which rounds it up.
         let early_commit = service.commit == CommitRule::Early;
         let step = if early_commit { 1 << self.rcv_scale } else { 1 };
@@ -445,6 +449,12 @@ impl Tcb {
         } else {
             self.sent.in_flight.saturating_sub(arrived)
         }
+    }
+
+    /// Returns the current limit on the receive window plus the unread data.
+    #[inline(always)]
+    pub(crate) fn window_limit(&self) -> u32 {
+        self.rcv_limit.min(self.sizing.limit)
     }
 
     /// Returns the window that `segment` advertises, scaled to bytes.

@@ -72,7 +72,7 @@ fn emit<E: Egress, const PARTS: usize>(
     let acknowledged = tcb.rcv_nxt - withheld;
     let window = if flags.syn() {
         // RFC 7323 2.2: the window in a SYN is never scaled.
-        tcb.rcv_limit.min(0xffff) as u16
+        tcb.window_limit().min(0xffff) as u16
     } else {
         receive::window_field(tcb, cx, acknowledged)
     };

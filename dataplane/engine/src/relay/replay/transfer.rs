@@ -7,9 +7,9 @@ use crate::buffer::{BLOCK_BYTES, Buffers, Chain, SendQueue};
 use crate::relay::RelayContext;
 use crate::service::relay::Why;
 use crate::settings::Replay;
-use crate::tcp::stream::{Stream, blocks_for};
+use crate::tcp::stream::blocks_for;
 use crate::tcp::tcb::{Tcb, TcbFlags};
-use crate::tcp::{State, context};
+use crate::tcp::{State, context, sizing};
 use crate::time::Instant;
 
 /// The reason why the transfer of a backend's data stopped.
@@ -90,7 +90,7 @@ impl RelayContext<'_> {
 
         let mut context = context!(self);
         context.charge_to(source);
-        let limit = u64::from(context.service(target).send_buffer_bytes);
+        let limit = sizing::send_limit(target, &context);
         let received = source.recv.len();
         let queued = target.send.len();
         let max_queued = if all { u64::MAX } else { limit };
@@ -110,7 +110,14 @@ impl RelayContext<'_> {
             update_status(covered, stop, consumed, self.now);
 
         if consumed > 0 {
-            Stream::new(source, context).on_consumed(consumed);
+            // A catch-up discards its data, so the client's pace does not apply.
+            sizing::on_relayed(source, &mut context, consumed, |cx| {
+                if behind { u64::MAX } else { sizing::send_room(target, cx) }
+            });
+        }
+        let is_widened = stop == Stop::Drained && sizing::make_room_for_head(source);
+
+        if consumed > 0 || is_widened {
             if let Some(counts) = self.counts_of(client, backend) {
                 counts.bytes_from += consumed as u64;
             }
@@ -181,7 +188,8 @@ impl RelayContext<'_> {
         let has_more = !source.recv.is_empty();
 
         if moved > 0 {
-            Stream::new(source, context).on_consumed(moved);
+            sizing::on_relayed(source, &mut context, moved, |cx| sizing::send_room(target, cx));
+            sizing::prepare_for_response(target, source, &context);
             if let Some(counts) = self.counts_of(client, backend) {
                 counts.bytes_to += moved as u64;
             }

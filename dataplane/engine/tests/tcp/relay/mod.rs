@@ -1,6 +1,7 @@
 //! Tests of relays, with client and backend applications that exchange data through them.
 
 mod anything;
+mod buffers;
 mod commands;
 mod idle;
 mod linger;
@@ -18,7 +19,7 @@ use engine::shard::End;
 
 use crate::support::link::Quality;
 use crate::support::{CLIENT, CLIENT_V6, SERVER, SERVER_V6};
-use net::{Exchange, FRONT, Net, relay_config};
+use net::{Exchange, FRONT, Net, buffering_config, relay_config};
 
 const MB: u64 = 1 << 20;
 
@@ -231,16 +232,20 @@ fn client_is_reset_when_no_port_is_free() {
 /// The slow reader's window closes, and the amount of data buffered in the relay stays bounded.
 #[test]
 fn slow_reader_applies_backpressure_to_writer() {
-    for quality in [Quality::perfect(1_000), bad_link()] {
+    let sizings = [(buffering_config(), MB / 2..3 * MB), (relay_config(1), 1..MB / 8)];
+    let links = [Quality::perfect(1_000), bad_link()];
+    for ((config, expected), quality) in
+        sizings.iter().flat_map(|sizing| links.map(|link| (sizing, link)))
+    {
         let reads_at = 5_000_000;
-        let mut net = Net::new(relay_config(1), quality, 2);
+        let mut net = Net::new(config.clone(), quality, 2);
         net.check_every = 16;
         net.begin(Exchange { up: 8 * MB, backend_reads_at: reads_at, ..Exchange::default() });
         net.begin(Exchange { down: 8 * MB, client_reads_at: reads_at, ..Exchange::default() });
         net.run(reads_at - net.now_us - 1);
         let held: Vec<u64> =
             net.relay.connections(0).map(|info| info.recv_queue + info.send_queue).collect();
-        assert!(held.iter().sum::<u64>() > MB / 2, "{held:?}");
+        assert!(expected.contains(&held.iter().sum()), "{held:?}");
         assert!(held.iter().all(|&bytes| bytes <= MB + MB / 4), "{held:?}");
         assert!(net.clients[0].sent < 6 * MB, "{:?}", net.clients[0]);
         finish(&mut net, 100_000_000);

@@ -124,6 +124,14 @@ pub fn relay_config(count: u8) -> SettingsBuilder {
     })
 }
 
+/// Returns the configuration of a relay that takes up to 1.25 MiB from a sender, even if the receiver reads nothing.
+pub fn buffering_config() -> SettingsBuilder {
+    relay_config(1).with(|config| {
+        config.services[0].fixes_send_buffer = true;
+        config.services[0].fixes_recv_buffer = true;
+    })
+}
+
 fn endpoint_config(port: u16, key: u8) -> SettingsBuilder {
     let mut config = app_config(port).with(|it| it.max_connections = 4096);
     config.services[0].keepalive = Some(KEEPALIVE);
@@ -174,6 +182,22 @@ impl Net {
     /// Creates a network whose links have a delay of 1 ms and no faults.
     pub fn perfect(relay_config: SettingsBuilder) -> Net {
         Net::new(relay_config, Quality::perfect(1_000), 1)
+    }
+
+    /// Gives the applications other buffer sizes. No exchange may have begun.
+    pub fn set_application_buffers(&mut self, client_bytes: u32, backend_bytes: u32) {
+        let application = |port, key, bytes| {
+            shard(endpoint_config(port, key).with(|config| {
+                config.pool_blocks = 1 << 17;
+                config.tx_segments = 1 << 16;
+                config.services[0].send_buffer_bytes = bytes;
+                config.services[0].recv_buffer_bytes = bytes;
+            }))
+        };
+        self.client = application(1, 1, client_bytes);
+        for (key, backend) in (100..).zip(&mut self.backends) {
+            backend.shard = application(BACK, key, backend_bytes);
+        }
     }
 
     /// Returns the counters of the first pool.

@@ -5,7 +5,7 @@ use engine::settings::Keepalive;
 use engine::shard::End;
 use engine::tcp::State;
 
-use super::net::{self, BACK, Exchange, Net, relay_config};
+use super::net::{self, BACK, Exchange, Net, buffering_config, relay_config};
 use super::{MB, bad_link, finish};
 use crate::support::CLIENT;
 use crate::support::link::{Link, Quality};
@@ -60,7 +60,7 @@ fn response_to_half_closed_client_may_take_minutes() {
 #[test]
 fn acknowledged_data_is_delivered_after_client_is_gone() {
     for quality in [good_link(), bad_link()] {
-        let mut net = Net::new(relay_config(1), quality, 5);
+        let mut net = Net::new(buffering_config(), quality, 5);
         let reads_at = 100_000_000;
         // The upload exceeds the backend's window plus one leg's send queue, so the rest stays in the other leg's
         // receive queue.
@@ -128,20 +128,22 @@ fn final_data_is_delivered_before_reset() {
 /// The backend writes without reading, so its window is closed when the client aborts.
 #[test]
 fn data_before_reset_is_delivered_when_window_opens() {
-    let mut net = net(1);
-    let reads_at = net.now_us + 20_000_000;
-    let exchange = Exchange { client_waits: true, ..Exchange::new(3 * MB, 8 * MB) };
-    net.begin(Exchange { client_reads_at: 1 << 50, backend_reads_at: reads_at, ..exchange });
-    net.run(1_000_000);
-    let legs: Vec<_> = net.relay.connections(0).collect();
-    let client = legs.iter().find(|leg| leg.flow.remote.addr == CLIENT.into());
-    let accepted = client.expect("the client leg must still exist").bytes_in;
-    net.send_and_abort(0, true, 0);
-    net.run(60_000_000);
-    let backend = net.accepted(0);
-    assert!(accepted > MB / 4);
-    assert_eq!((backend.received, backend.end), (accepted, Some(End::Reset)));
-    net.assert_empty();
+    for (config, min_bytes) in [(buffering_config(), MB / 4), (relay_config(1), MB / 16)] {
+        let mut net = Net::perfect(config);
+        let reads_at = net.now_us + 20_000_000;
+        let exchange = Exchange { client_waits: true, ..Exchange::new(3 * MB, 8 * MB) };
+        net.begin(Exchange { client_reads_at: 1 << 50, backend_reads_at: reads_at, ..exchange });
+        net.run(1_000_000);
+        let legs: Vec<_> = net.relay.connections(0).collect();
+        let client = legs.iter().find(|leg| leg.flow.remote.addr == CLIENT.into());
+        let accepted = client.expect("the client leg must still exist").bytes_in;
+        net.send_and_abort(0, true, 0);
+        net.run(60_000_000);
+        let backend = net.accepted(0);
+        assert!(accepted > min_bytes);
+        assert_eq!((backend.received, backend.end), (accepted, Some(End::Reset)));
+        net.assert_empty();
+    }
 }
 
 /// The client aborts, with or without a FIN first, before the backend has accepted the connection.
@@ -298,7 +300,7 @@ fn early_client_abort_removes_backend_leg() {
 /// The backend sends its complete response and aborts while the client is still sending.
 #[test]
 fn full_response_is_delivered_before_backend_reset() {
-    let mut net = net(1);
+    let mut net = Net::perfect(buffering_config());
     let exchange = Exchange { client_reads_at: 3_000_000, ..Exchange::new(4 * MB, 200_000) };
     net.begin(Exchange { backend_aborts_after: Some(2 * MB), ..exchange });
     net.run(60_000_000);

@@ -9,14 +9,15 @@ use crate::relay::RelayContext;
 use crate::relay::replay::head::MAX_BYTES;
 use crate::relay::replay::transfer::{accepts_data, is_closed};
 use crate::service::relay::Why;
-use crate::tcp::context;
-use crate::tcp::stream::{Stream, blocks_for};
+use crate::tcp::stream::blocks_for;
 use crate::tcp::tcb::TcbFlags;
+use crate::tcp::{context, sizing};
 
 impl RelayContext<'_> {
     /// Moves a backend's received data to the comparison, and detaches its leg if that has closed. Returns whether
     /// there was any data.
     pub(super) fn collect_output(&mut self, owner: u32, mirror: &mut Mirror, role: Role) -> bool {
+        let room = self.slots.tcb(owner).map_or(0, |tcb| sizing::send_room(tcb, &context!(self)));
         let (leg, output) = (&mut mirror.legs[role as usize], mirror.comparison.output(role));
         let Some((id, tcb)) = leg.id.and_then(|id| Some((id, self.slots.tcb_mut(id)?))) else {
             return false;
@@ -25,7 +26,7 @@ impl RelayContext<'_> {
         let len = if output.len() < MAX_BYTES || is_closed(tcb) { tcb.recv.len() } else { 0 };
         if len > 0 {
             output.append(&mut self.shared.buffers.blocks, std::mem::take(&mut tcb.recv));
-            Stream::new(tcb, context!(self)).on_consumed(len);
+            sizing::on_relayed(tcb, &mut context!(self), len, |_| room);
         }
         leg.fin = tcb.has(TcbFlags::FIN_RECEIVED) && tcb.recv.is_empty();
         if let Some(end) = end(tcb, self.now, self.config) {
@@ -155,7 +156,7 @@ impl RelayContext<'_> {
         let (mut context, mut moved) = (context!(self), 0);
         let work = &mut self.replays.work;
         while let Some((source, target)) = self.slots.pair_mut(client, first) {
-            let limit = u64::from(context.service(target).send_buffer_bytes);
+            let limit = sizing::send_limit(target, &context);
             let buffers = &mut context.shared.buffers;
             let len = source.recv.front(&buffers.blocks).len();
             if len == 0 || !all && (target.send.len() + len as u64 > limit || work.ends_turn()) {
@@ -167,7 +168,7 @@ impl RelayContext<'_> {
             }
             source.recv.peek(&buffers.blocks, 0, &mut block[..len]);
             moved += target.send.take_blocks(buffers, &mut source.recv, len as u64);
-            Stream::new(source, context.reborrow()).on_consumed(len);
+            sizing::on_relayed(source, &mut context, len, |cx| sizing::send_room(target, cx));
             let buffers = &mut context.shared.buffers;
             if let Some(standby) = copy.and_then(|id| self.slots.tcb_mut(id)) {
                 standby.send.push_bytes(buffers, &block[..len]);
@@ -193,10 +194,10 @@ impl RelayContext<'_> {
         let mut unused = SendQueue::new();
         let (queue, max_queued) =
             match self.slots.tcb_mut(owner).filter(|tcb| is_client && accepts_data(tcb)) {
-                Some(tcb) => (
-                    &mut tcb.send,
-                    self.config.services[usize::from(tcb.service)].send_buffer_bytes.into(),
-                ),
+                Some(tcb) => {
+                    let limit = sizing::send_limit(tcb, &context!(self));
+                    (&mut tcb.send, limit)
+                }
                 None => (&mut unused, 0),
             };
         let (before, buffers) = (queue.len(), &mut self.shared.buffers);

@@ -57,6 +57,7 @@ fn tiny_chunks_and_heads_take_many_steps() {
 fn chunks_before_a_backend_reset_take_many_steps() {
     let mut config = config(Replay::Http);
     config.services[0].send_buffer_bytes = 8 << 10;
+    config.services[0].fixes_recv_buffer = true;
     let response = tiny_chunks().replacen("1\r\na\r\n", &"1\r\na\r\n".repeat(COUNT / 2), 1);
     let mut scenario = Scenario::new(config, GET, [serves(&response, Reset)]);
     scenario.client.is_stalled = true;
@@ -66,4 +67,22 @@ fn chunks_before_a_backend_reset_take_many_steps() {
     scenario.run_ms(2_000);
     assert!(scenario.received() == response);
     assert_bounded(&scenario);
+}
+
+#[test]
+fn head_that_exceeds_a_narrow_automatic_window_stays_covered() {
+    let body = "b".repeat(40_000);
+    let cookie = "c".repeat(15_000);
+    let responses = format!(
+        "HTTP/1.1 200 OK\r\nContent-Length: 40000\r\n\r\n{body}\
+         HTTP/1.1 200 OK\r\nContent-Length: 0\r\nSet-Cookie: {cookie}\r\n\r\n"
+    );
+    // The small send queue keeps the backend's window at its minimum.
+    let mut config = config(Replay::Http);
+    config.services[0].send_buffer_bytes = 4 << 10;
+
+    let mut scenario = Scenario::new(config, &GET.repeat(2), [serves(&responses, Stay)]);
+    scenario.run_ms(2_000);
+    assert!(scenario.received() == responses);
+    assert_eq!(scenario.coverage(), Some(Coverage::Covered));
 }
