@@ -164,6 +164,15 @@ fn worker_event(
             log!(warn "limit_reached": key, name, clients, "{text}");
             history.push(group, Severity::Warning, "limit_reached", text);
         }
+        Event::BuffersLow { service, is_service_limit } => {
+            let name = service_name(service);
+            let key = if is_service_limit { "max_buffer_mib" } else { "cluster.buffer_mib" };
+            let text = format!(
+                "buffers are low, which slows down the largest transfers; service {name:?} holds the most; raise {key}"
+            );
+            log!(warn "buffers_low": key, name, "{text}");
+            history.push(group, Severity::Warning, "buffers_low", text);
+        }
         Event::BackendUp { pool, backend } => health!(Info "backend_up":
             "{} is up and accepting new connections", backend_name(pool, backend)),
         Event::BackendDown { pool, backend, fault } => health!(Warning "backend_down":

@@ -18,6 +18,7 @@ backend_unnamed: A backend's DNS name did not resolve to a usable address, so th
 backends_left_out: A DNS name has more addresses than the backend's `servers` setting. Action: Raise `servers`.
 backend_stale: Action: [Resynchronize it](backend-failover.md#stale-backends).
 backends_unreachable: Action: Check that this node can reach the backends and that they accept connections from it.
+buffers_low: Action: See [Buffers](sizing.md#buffers).
 claim_called_off: The `node.claim` command was canceled by a role change.
 claim_done: The `node.claim` command succeeded.
 claim_failed: The `node.claim` command failed, and will be retried. Action: Run it manually, because clients may be \

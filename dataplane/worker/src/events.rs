@@ -87,6 +87,14 @@ pub enum Event {
         /// Number of refusals since the previous such event. A retransmitted SYN counts again.
         clients: u64,
     },
+    /// Three quarters of a shard's buffers are in use, which slows down the connections that hold the most. Each worker
+    /// logs this at most once a minute.
+    BuffersLow {
+        /// Index of the service that holds the most.
+        service: u16,
+        /// Whether the service's own limit is the cause.
+        is_service_limit: bool,
+    },
     /// The active node's health checks marked a backend as up.
     BackendUp {
         /// Index of the pool in the configuration.

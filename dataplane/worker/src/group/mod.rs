@@ -11,6 +11,7 @@ use crate::control_plane::ControlPlane;
 use crate::io::{Io, MAIN_WORKER};
 use crate::mailbox::earliest;
 use crate::monitor::Monitor;
+use crate::monitor::buffers::BufferWatch;
 use crate::monitor::unserved::Unserved;
 use crate::nic::Nic;
 use crate::query::Query;
@@ -26,6 +27,7 @@ pub struct Group<N: Nic> {
     main: MainWorker,
     queries: Receiver<Query>,
     unserved: Unserved,
+    buffers: BufferWatch,
     /// End time of the most recent stall. Directives published before then are not trusted.
     stalled_until_us: u64,
 }
@@ -43,7 +45,8 @@ impl<N: Nic> Group<N> {
             &replica.config.checks,
         );
         let main = MainWorker::default();
-        Group { replica, monitor, main, queries, unserved, stalled_until_us: 0 }
+        let buffers = BufferWatch::default();
+        Group { replica, monitor, main, queries, unserved, buffers, stalled_until_us: 0 }
     }
 
     /// Records that the poll loop stalled for longer than the detection timeout.
@@ -120,6 +123,7 @@ impl<N: Nic> Group<N> {
         // All shards have the same backends, so the first shard is sufficient.
         let backends = self.shards().take(1).flat_map(|shard| shard.backends().flatten());
         io.resolve_backends(now_us, backends.filter_map(|backend| backend.addr));
+        self.buffers.poll(now_us, &self.replica, io);
         self.unserved.poll(now_us, &self.replica, io);
         self.monitor.sync_shards(now_us, &mut self.replica, io);
     }
