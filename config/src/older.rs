@@ -1,10 +1,14 @@
 //! The defaults of older releases. Nodes compare their configurations with all defaults filled in, so during an upgrade
 //! these values are needed for identical files to still compare equal.
 
+use controlplane::LogFormat;
+
 use super::schema::ClusterSection;
 
 /// The last log version of each series of releases with the same defaults, in ascending order.
 pub const LOG_VERSIONS: [u16; 2] = [3, 6];
+/// The log format of the last release whose relays did not size their buffers automatically.
+pub const LAST_WITH_FIXED_BUFFERS: LogFormat = LogFormat { version: 7, revision: 1 };
 
 /// Manifest keys and their values.
 type Values = Vec<(String, &'static str)>;

@@ -2,7 +2,7 @@
 
 use std::{net::IpAddr, sync::Arc};
 
-use controlplane::{Identity, LegacyManifests, Manifest, MemberConfig, NodeName, Offer};
+use controlplane::{Identity, LegacyManifests, LogFormat, Manifest, MemberConfig, NodeName, Offer};
 use engine::{
     buffer::BLOCK_BYTES,
     content::Content,
@@ -30,6 +30,9 @@ const WITHDRAWAL_US: u64 = 1_000_000;
 struct Compared<'a> {
     cluster: &'a Cluster,
     register: Common,
+    /// The buffer keys that are set to what was once their default. Their values do not show that they are set.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    fixed_buffers: Vec<String>,
 }
 
 impl Cluster {
@@ -91,7 +94,18 @@ impl NodeConfig {
     /// Returns the manifest that nodes compare: one line per setting, keyed by its path in the file. The secret appears
     /// only as a fingerprint.
     pub fn manifest(&self) -> Manifest {
-        let compared = Compared { cluster: &self.cluster, register: self.register.common() };
+        let mut fixed_buffers = Vec::new();
+        for service in &self.cluster.services {
+            let key = |buffer| format!("cluster.service[{}].{buffer}_buffer_kib", service.name);
+            fixed_buffers.extend(service.fixes_send_buffer.then(|| key("send")));
+            fixed_buffers.extend(service.fixes_recv_buffer.then(|| key("recv")));
+        }
+        self.manifest_with(fixed_buffers)
+    }
+
+    fn manifest_with(&self, fixed_buffers: Vec<String>) -> Manifest {
+        let compared =
+            Compared { cluster: &self.cluster, register: self.register.common(), fixed_buffers };
         Manifest::from_settings(&compared).expect("the configuration serializes with string keys")
     }
 
@@ -190,16 +204,17 @@ impl NodeConfig {
 
     /// Returns the manifests in the form that older releases compare.
     pub fn older(&self, content: &Content) -> Vec<LegacyManifests> {
-        let manifest = self.manifest();
-        let manifests = |log_version| LegacyManifests {
-            log_version,
-            config: manifest.with_values(self.older_defaults.at(log_version)),
-            content: match log_version {
+        let manifest = self.manifest_with(Vec::new());
+        let manifests = |log: LogFormat| LegacyManifests {
+            log,
+            config: manifest.with_values(self.older_defaults.at(log.version)),
+            content: match log.version {
                 3 => manifest_of(content.older_manifest()),
                 _ => content_manifest(content),
             },
         };
-        older::LOG_VERSIONS.map(manifests).into()
+        let formats = older::LOG_VERSIONS.map(LogFormat::last_of);
+        formats.into_iter().chain([older::LAST_WITH_FIXED_BUFFERS]).map(manifests).collect()
     }
 
     pub fn worker(

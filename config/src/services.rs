@@ -318,11 +318,15 @@ fn settings(
         check.range(&format!("{key}.{name}"), kib, bytes.min >> 10, bytes.max >> 10) << 10
     };
     if let Some(kib) = section.send_buffer_kib {
-        config.send_buffer_bytes = buffer("send_buffer_kib", kib, bounds::BUFFER_BYTES);
+        let bytes = buffer("send_buffer_kib", kib, bounds::BUFFER_BYTES);
+        config.fixes_send_buffer = is_relay && bytes == config.send_buffer_bytes;
+        config.send_buffer_bytes = bytes;
     }
     if let Some(kib) = section.recv_buffer_kib {
-        let bytes = if is_http { bounds::HTTP_BUFFER_BYTES } else { bounds::BUFFER_BYTES };
-        config.recv_buffer_bytes = buffer("recv_buffer_kib", kib, bytes);
+        let allowed = if is_http { bounds::HTTP_BUFFER_BYTES } else { bounds::BUFFER_BYTES };
+        let bytes = buffer("recv_buffer_kib", kib, allowed);
+        config.fixes_recv_buffer = is_relay && bytes == config.recv_buffer_bytes;
+        config.recv_buffer_bytes = bytes;
     }
 
     limits::service(config, section, key, check);

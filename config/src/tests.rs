@@ -14,6 +14,7 @@ mod tls;
 mod typing;
 mod warnings;
 
+use controlplane::LogFormat;
 use engine::content::Content;
 use engine::settings::{AtLimit, CommitRule, Rate, ServiceLimits};
 use replication::{Incarnation, Protection};
@@ -40,7 +41,7 @@ fn worker_config(config: &NodeConfig) -> worker::WorkerConfig {
 /// Returns the manifest that is compared with a peer that has this log version.
 fn manifest_for(config: &NodeConfig, log_version: u16) -> String {
     let identity = config.identity(Incarnation(1), &Content::default()).unwrap();
-    identity.manifests_for(Some(log_version))[0].text().to_owned()
+    identity.manifests_for(Some(LogFormat::last_of(log_version)))[0].text().to_owned()
 }
 
 fn is_reloadable(old: &NodeConfig, new: &NodeConfig) -> bool {
@@ -575,6 +576,21 @@ fn manifest_for_older_nodes_uses_their_defaults() {
     // Explicit settings are the same in both manifests.
     let given = with("vip =", "tcp = { msl_ms = 7 }\nvip =").unwrap();
     assert_contains(&manifest_for(&given, 3), &["cluster.tcp.msl_us = 7000\n"]);
+}
+
+#[test]
+fn explicit_former_default_of_a_buffer_is_compared_only_with_releases_that_size_buffers() {
+    let automatic = read(&crate::testing::in_host_mode()).unwrap();
+    for key in ["send_buffer_kib = 256", "recv_buffer_kib = 1024"] {
+        let pool = "[[cluster.pool]]";
+        let text = crate::testing::in_host_mode().replace(pool, &format!("{key}\n{pool}"));
+        let identity = read(&text).unwrap().identity(Incarnation(1), &Content::default()).unwrap();
+
+        let compared =
+            |revision| identity.manifests_for(Some(LogFormat { version: 7, revision }))[0];
+        assert_eq!(*compared(1), automatic.manifest());
+        assert_ne!(*compared(2), automatic.manifest());
+    }
 }
 
 /// Parses the base configuration with the `device` lines of `[node.lan]` and `[node.link]` replaced.

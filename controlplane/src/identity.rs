@@ -126,11 +126,26 @@ pub struct Identity {
     pub older: Vec<LegacyManifests>,
 }
 
+/// A log version and its [revision](contract::LOG_REVISION), which together order the releases.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct LogFormat {
+    pub version: u16,
+    pub revision: u8,
+}
+
+impl LogFormat {
+    /// Returns the format that follows all others with this version.
+    #[must_use]
+    pub const fn last_of(version: u16) -> LogFormat {
+        LogFormat { version, revision: u8::MAX }
+    }
+}
+
 /// The configuration and content manifests as an older release generates them.
 #[derive(Debug, Clone)]
 pub struct LegacyManifests {
-    /// That release's log version. Earlier releases use the same manifests.
-    pub log_version: u16,
+    /// That release's log format. Earlier releases use the same manifests.
+    pub log: LogFormat,
     /// See [`Identity::config`].
     pub config: Manifest,
     /// See [`Identity::content`].
@@ -149,11 +164,10 @@ impl Identity {
         [*self.config.digest(), *self.content.digest()]
     }
 
-    /// Returns the configuration and content manifests to compare with a peer that has `log_version`, if known.
+    /// Returns the configuration and content manifests to compare with a peer that has the format `log`, if known.
     #[must_use]
-    pub fn manifests_for(&self, log_version: Option<u16>) -> [&Manifest; 2] {
-        let is_old =
-            |older: &&LegacyManifests| log_version.is_some_and(|log| log <= older.log_version);
+    pub fn manifests_for(&self, log: Option<LogFormat>) -> [&Manifest; 2] {
+        let is_old = |older: &&LegacyManifests| log.is_some_and(|log| log <= older.log);
         match self.older.iter().find(is_old) {
             Some(older) => [&older.config, &older.content],
             None => [&self.config, &self.content],

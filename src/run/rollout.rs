@@ -208,7 +208,7 @@ fn load_for_joining(
 fn check_digests(config: &NodeConfig, content: &Content, peer: &PeerConfig) -> Result<(), String> {
     let identity = config.identity(Incarnation(1), content).map_err(|error| error.to_string())?;
     let [config_digest, content_digest] =
-        identity.manifests_for(Some(peer.log_version)).map(|manifest| *manifest.digest());
+        identity.manifests_for(Some(peer.log)).map(|manifest| *manifest.digest());
 
     if config_digest != peer.digests[0] {
         return Err("the secret or the [register] table differs".into());

@@ -60,6 +60,7 @@ mod trio;
 mod troubleshooting;
 mod unit;
 mod upgrade;
+mod upgrade_relays;
 mod vdevs;
 mod vlan;
 mod witness;

@@ -48,9 +48,11 @@ pub struct ServiceSection {
     /// Time without progress in either direction before a connection is closed, 0 (never) to 2592000 s. Default: 75 for
     /// `http`, otherwise 0.
     pub idle_timeout_s: Option<u32>,
-    /// Send buffer per connection, excluding served files, 4 to 1048576 KiB. Default: 256.
+    /// Send buffer per connection, excluding served files, 4 to 1048576 KiB. Default:
+    /// [automatic](sizing.md#buffers) for `relay`, otherwise 256.
     pub send_buffer_kib: Option<u32>,
-    /// Maximum receive window, 4 (16 for `http`) to 1048576 KiB. Default: 1024.
+    /// Maximum receive window, 4 (16 for `http`) to 1048576 KiB. Default: [automatic](sizing.md#buffers) for `relay`,
+    /// otherwise 1024.
     pub recv_buffer_kib: Option<u32>,
     /// Maximum half-open connections, 1 to 16777216. When the backlog is full, the oldest is evicted. Default: 4096,
     /// or [up to 100000](sizing.md#reconnect-storms) for forwarding if `cluster.size` is `large`.

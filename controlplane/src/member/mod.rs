@@ -556,7 +556,7 @@ impl<R: Register> Member<R> {
         let peer = &self.peers[to];
         let identity = self.peers.identity();
         let (log, admitting, switching_over) = self.log_for(to);
-        let [config, content] = identity.manifests_for(peer.log_version());
+        let [config, content] = identity.manifests_for(peer.log_format());
         let offered = self.mandate.offered.filter(|_| self.peers.reads_offers(to));
 
         Heartbeat {

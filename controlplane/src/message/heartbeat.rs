@@ -6,7 +6,7 @@ use contract::{Epoch, KeyId, MAX_LINKS};
 
 use super::codec::{Reader, Writer};
 use crate::fields::Fields;
-use crate::identity::{Digests, NodeId};
+use crate::identity::{Digests, LogFormat, NodeId};
 use crate::node_state::NodeState;
 use crate::register::{MAX_IN_SYNC, RegisterKind, View};
 use crate::status::LanState;
@@ -109,6 +109,12 @@ pub struct Heartbeat {
 }
 
 impl Heartbeat {
+    #[must_use]
+    pub fn log_format(&self) -> LogFormat {
+        let revision = self.fields.as_ref().map_or(0, |fields| fields.log_revision);
+        LogFormat { version: self.log_version, revision }
+    }
+
     pub(crate) fn faults(&self) -> crate::fitness::Faults {
         self.fields.unwrap_or_default().fitness.faults
     }

@@ -198,7 +198,7 @@ impl Peers {
     /// Sends the manifest chunks that peers requested, and this node's own chunk requests.
     pub fn send_manifests(&mut self, now_us: u64, emit: &mut impl FnMut(Path, PeerIndex, &[u8])) {
         for (to, path, kind, chunk) in std::mem::take(&mut self.responses) {
-            let [config, content] = self.identity.manifests_for(self[to].log_version());
+            let [config, content] = self.identity.manifests_for(self[to].log_format());
             let manifest = match kind {
                 ManifestKind::Config => Some(config.clone()),
                 ManifestKind::Content => Some(content.clone()),

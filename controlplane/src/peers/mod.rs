@@ -219,7 +219,7 @@ impl Peers {
 
     /// Returns whether the sender of `beat` has another configuration, and the node without state can adopt it.
     pub fn can_align_with(&self, beat: &Heartbeat) -> bool {
-        let [config, _] = self.identity.manifests_for(Some(beat.log_version));
+        let [config, _] = self.identity.manifests_for(Some(beat.log_format()));
         self.can_exchange_source(beat) && beat.config_digest != *config.digest()
     }
 
@@ -230,8 +230,8 @@ impl Peers {
 
     /// Returns whether the peer accepts an offer in a heartbeat. Only the oldest releases lack reloads.
     pub fn reads_offers(&self, index: PeerIndex) -> bool {
-        let oldest = self.identity.older.first().map_or(0, |older| older.log_version);
-        self[index].log_version().is_some_and(|log| log > oldest)
+        let oldest = self.identity.older.first().map_or(0, |older| older.log.version);
+        self[index].log_format().is_some_and(|log| log.version > oldest)
     }
 
     /// Returns the differences that prevent this node from pairing with the peer.
@@ -240,7 +240,7 @@ impl Peers {
         let log = (ours != theirs).then_some(Difference::LogVersion { ours, theirs });
         let (ours, theirs) = (self.identity.link_version, peer.link_version);
         let link = (ours != theirs).then_some(Difference::LinkVersion { ours, theirs });
-        let [config, content] = self.identity.manifests_for(Some(peer.log_version));
+        let [config, content] = self.identity.manifests_for(Some(peer.log_format()));
         let config = (config.digest() != &peer.config_digest).then_some(Difference::Config);
         let content = (content.digest() != &peer.content_digest).then_some(Difference::Content);
         let is_ignored = self.exchanges.is_ignored(peer) == Some(true);

@@ -6,7 +6,7 @@ use contract::{Incarnation, Link, MAX_LINKS, Path};
 use crate::config::MemberConfig;
 use crate::fields::{RestartStage, RoutingState};
 use crate::fitness::{Faults, Test};
-use crate::identity::{NodeId, NodeName};
+use crate::identity::{LogFormat, NodeId, NodeName};
 use crate::message::{Body, Heartbeat, Message, MessageError};
 use crate::status::LanState;
 
@@ -41,8 +41,8 @@ struct Introduced {
     incarnation: Incarnation,
     /// The newest timestamp received from the peer, which this node echoes.
     sent_us: u64,
-    /// The log version, known once the first heartbeat has arrived.
-    log_version: Option<u16>,
+    /// The log format, known once the first heartbeat has arrived.
+    log_format: Option<LogFormat>,
 }
 
 /// The peer's current incarnation, which has addressed this node's incarnation.
@@ -132,7 +132,7 @@ impl Peer {
                 && let Some(introduced) = &mut self.introduced
                 && let Body::Heartbeat(beat) = &message.body
             {
-                introduced.log_version = Some(beat.log_version);
+                introduced.log_format = Some(beat.log_format());
             }
             return Ok(SenderKind::Introduction);
         }
@@ -203,11 +203,11 @@ impl Peer {
     fn introduce(&mut self, incarnation: Incarnation, message: &Message<'_>) {
         let same = self.introduced.filter(|introduced| introduced.incarnation == incarnation);
         let sent_us = same.map_or(0, |introduced| introduced.sent_us).max(message.sent_us);
-        let log_version = match &message.body {
-            Body::Heartbeat(heartbeat) => Some(heartbeat.log_version),
-            _ => same.and_then(|i| i.log_version),
+        let log_format = match &message.body {
+            Body::Heartbeat(heartbeat) => Some(heartbeat.log_format()),
+            _ => same.and_then(|i| i.log_format),
         };
-        self.introduced = Some(Introduced { incarnation, sent_us, log_version });
+        self.introduced = Some(Introduced { incarnation, sent_us, log_format });
     }
 
     fn change_incarnation(&mut self, now_us: u64, incarnation: Incarnation) {
@@ -301,14 +301,14 @@ impl Peer {
         self.introduced.map(|introduced| introduced.incarnation)
     }
 
-    /// Returns the log version of the most recently seen incarnation.
-    pub fn log_version(&self) -> Option<u16> {
-        self.introduced?.log_version
+    /// Returns the log format of the most recently seen incarnation.
+    pub fn log_format(&self) -> Option<LogFormat> {
+        self.introduced?.log_format
     }
 
     /// Returns whether the peer accepts the heartbeat fields that were added with log version 7.
     pub fn reads_extensions(&self) -> bool {
-        self.log_version() >= Some(7)
+        self.log_format().is_some_and(|log| log.version >= 7)
     }
 
     pub fn last_sent_us(&self) -> u64 {

@@ -38,7 +38,7 @@ use contract::MAX_PEERS;
 use crate::backoff::Backoff;
 use crate::events::Event;
 use crate::fields::{Fields, FileState, RestartStage};
-use crate::identity::{Digests, number_of};
+use crate::identity::{Digests, LogFormat, number_of};
 use crate::member::{Mandate, Member, Standing, Successor};
 use crate::node_state::NodeState;
 use crate::register::Register;
@@ -94,7 +94,7 @@ pub struct PeerConfig {
     pub source: Arc<str>,
     /// The digests of the peer's configuration and files, which the caller must verify.
     pub digests: Digests,
-    pub log_version: u16,
+    pub log: LogFormat,
     /// The digests of the peer's offer.
     pub offered: Option<Digests>,
     /// Whether this node's file is a later edit than that configuration.
@@ -430,7 +430,7 @@ impl Rollout {
         let peer_config = beat.zip(self.attempt.source.clone()).map(|(beat, source)| PeerConfig {
             source,
             digests: goal.digests(),
-            log_version: beat.log_version,
+            log: beat.log_format(),
             offered: beat.offered,
             is_older_than_file: self.history.file_generation()
                 > generation.unwrap_or(self.history.version().generation),

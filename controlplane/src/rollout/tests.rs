@@ -153,7 +153,7 @@ fn offer_keeps_waiting_for_a_node_that_has_left_until_it_is_forced() {
 #[test]
 fn offer_is_not_sent_to_previous_release() {
     let older = LegacyManifests {
-        log_version: 1,
+        log: crate::LogFormat::last_of(1),
         config: Manifest::new("service[web].port = 80\nshards = 4\n"),
         content: Manifest::new("c0ffee 12 index.html\n"),
     };

@@ -70,7 +70,9 @@ pub fn examine(
     // expects for its log version.
     let older = config.older(&content);
     let expected_from = |log: u16| {
-        let manifests = older.iter().find(|manifests| log <= manifests.log_version)?;
+        let manifests = older
+            .iter()
+            .find(|manifests| controlplane::LogFormat::last_of(log) <= manifests.log)?;
         Some(format!("{}{}", manifests.config.text(), manifests.content.text()))
     };
     if let Some(expected) = expected_from(other_log)

@@ -237,7 +237,8 @@ fn mixed_releases_compare_older_defaults() {
         content: Manifest::new("other pages\n"),
         ..identity("b", 2)
     };
-    let older = LegacyManifests { log_version: 1, config: a.config, content: a.content };
+    let older =
+        LegacyManifests { log: crate::LogFormat::last_of(1), config: a.config, content: a.content };
     let mut pair = upgraded_to(Identity { older: vec![older], ..newer.clone() });
     let differs = |e: &Event| {
         matches!(e, Event::Refused { what: Difference::Config | Difference::Content, .. })
