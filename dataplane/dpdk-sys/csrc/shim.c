@@ -54,6 +54,11 @@ int shim_link(uint16_t port, bool *up, uint32_t *speed_mbps)
 	return result;
 }
 
+int shim_af_packet_socket(uint16_t port, uint16_t queue)
+{
+	return *(const int *)rte_eth_fp_ops[port].rxq.data[queue];
+}
+
 uint16_t shim_rx_burst(uint16_t port, uint16_t queue, struct rte_mbuf **frames, uint16_t count)
 {
 	return rte_eth_rx_burst(port, queue, frames, count);

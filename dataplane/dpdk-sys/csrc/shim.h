@@ -55,6 +55,9 @@ bool shim_bond_is_active(uint16_t bond, uint16_t member);
 /* Reads the link state without waiting. An unknown speed is reported as 0. Returns 0 or a negative errno. */
 int shim_link(uint16_t port, bool *up, uint32_t *speed_mbps);
 
+/* Returns the first field of a started port's private queue structure. In net_af_packet, that is the socket. */
+int shim_af_packet_socket(uint16_t port, uint16_t queue);
+
 uint16_t shim_rx_burst(uint16_t port, uint16_t queue, struct rte_mbuf **frames, uint16_t count);
 uint16_t shim_tx_burst(uint16_t port, uint16_t queue, struct rte_mbuf **frames, uint16_t count);
 uint16_t shim_tx_prepare(uint16_t port, uint16_t queue, struct rte_mbuf **frames, uint16_t count);

@@ -10,7 +10,9 @@ use std::sync::atomic::{Ordering, fence};
 use arrayvec::ArrayVec;
 use dpdk_sys as sys;
 
+use super::af_packet;
 use super::queue::Ethdev;
+use super::quirks::driver_name;
 use crate::log;
 use crate::mbuf::Mbuf;
 
@@ -18,12 +20,19 @@ use crate::mbuf::Mbuf;
 pub(super) struct Interrupt {
     /// Owned by the driver until the port is stopped.
     fd: RawFd,
-    /// Whether `fd` is a TAP queue rather than an eventfd. It is level-triggered, and reading it would consume a frame.
-    is_tap: bool,
+    kind: Kind,
     /// Whether the interrupt has failed, in which case it is never used again.
     failed: bool,
     /// The frames that `arm` found in the ring.
     early: ArrayVec<Mbuf, 32>,
+}
+
+/// The kind of a descriptor. Except for an eventfd, it is level-triggered, and must not be read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Event,
+    Tap,
+    PacketSocket,
 }
 
 /// `ixgbe` changes one mask for all queues without a lock. Only a worker that is idle takes this one.
@@ -34,23 +43,35 @@ unsafe impl Sync for Interrupt {}
 
 impl Interrupt {
     /// Returns one interrupt per queue of a started port, or `None` unless every queue has a usable one of its own.
-    pub fn of_port(port: u16, queues: u16, driver: &str) -> Option<Vec<Interrupt>> {
-        let (mut all, is_tap) = (Vec::<Interrupt>::new(), driver == "net_tap");
+    pub fn of_port(port: u16, queues: u16, info: &sys::rte_eth_dev_info) -> Option<Vec<Interrupt>> {
+        let kind = match driver_name(info).as_str() {
+            "net_tap" => Kind::Tap,
+            "net_af_packet" => Kind::PacketSocket,
+            _ => Kind::Event,
+        };
+
+        let mut all = Vec::<Interrupt>::new();
         for queue in 0..queues {
-            // SAFETY: the call validates the port and the queue.
-            let (fd, _) =
-                log::record(|| unsafe { sys::rte_eth_dev_rx_intr_ctl_q_get_fd(port, queue) });
+            let fd = if kind == Kind::PacketSocket {
+                // SAFETY: the port has that driver, is started, and has the queue.
+                unsafe { af_packet::socket_of(port, queue, info.if_index)? }
+            } else {
+                // SAFETY: the call validates the port and the queue.
+                log::record(|| unsafe { sys::rte_eth_dev_rx_intr_ctl_q_get_fd(port, queue) }).0
+            };
+
             // With a shared descriptor, one worker could consume the wake-up of another.
-            if fd < 0 || !(is_tap || is_eventfd(fd)) || all.iter().any(|other| other.fd == fd) {
+            let is_shared = all.iter().any(|other| other.fd == fd);
+            if fd < 0 || kind == Kind::Event && !is_eventfd(fd) || is_shared {
                 return None;
             }
-            all.push(Interrupt { fd, is_tap, failed: false, early: ArrayVec::new() });
+            all.push(Interrupt { fd, kind, failed: false, early: ArrayVec::new() });
         }
         Some(all)
     }
 
     pub fn arm<'a>(&mut self, ethdev: &'a mut Ethdev) -> Option<BorrowedFd<'a>> {
-        if !self.is_tap && !self.failed && self.early.is_empty() {
+        if self.kind == Kind::Event && !self.failed && self.early.is_empty() {
             // SAFETY: the port is started, and `ethdev` is the queue's only user. DPDK's eventfds are non-blocking.
             self.failed = unsafe {
                 libc::eventfd_read(self.fd, &mut 0);
@@ -65,12 +86,14 @@ impl Interrupt {
     }
 
     pub fn disarm(&mut self, ethdev: &mut Ethdev, failed: bool) {
-        if !self.is_tap && !self.failed {
+        if self.kind == Kind::Event && !self.failed {
             let _lock = MASK.lock();
             // SAFETY: the port is started, and `ethdev` is the queue's only user.
             unsafe { sys::rte_eth_dev_rx_intr_disable(ethdev.port, ethdev.queue) };
         }
-        self.failed |= failed;
+        if failed {
+            self.failed |= !(self.kind == Kind::PacketSocket && af_packet::clear_error(self.fd));
+        }
     }
 
     /// Receives a burst, starting with the frames that `arm` found.

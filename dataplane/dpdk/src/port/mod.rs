@@ -1,5 +1,6 @@
 //! Opens, configures and starts devices. A device is closed once its port and all its queues have been dropped.
 
+mod af_packet;
 mod attach;
 mod bond;
 mod config;
@@ -221,6 +222,8 @@ impl Port {
             Ok::<_, PortError>(configured)
         };
 
+        // The sockets of this driver signal frames without any setup.
+        let waits_on_sockets = interrupts && driver == "net_af_packet" && open.bond.is_none();
         // A driver may reject receive interrupts. They are optional, so try again without them.
         let mut interrupts = interrupts && !Quirks::of(&driver).no_rx_interrupts;
         let configured = match start(interrupts) {
@@ -238,7 +241,9 @@ impl Port {
         let mut queues: Vec<_> = (0..configured.queues)
             .map(|index| QueuePair::from_ethdev(&open, index, &configured, pool))
             .collect();
-        if interrupts && let Some(all) = Interrupt::of_port(open.id, configured.queues, &driver) {
+        if (interrupts || waits_on_sockets)
+            && let Some(all) = Interrupt::of_port(open.id, configured.queues, &info)
+        {
             for (pair, interrupt) in queues.iter_mut().zip(all) {
                 pair.set_interrupt(interrupt);
             }

@@ -64,6 +64,22 @@ fn packet_socket_notifies_across_interface_changes() {
 
 #[test]
 #[ignore = "requires root"]
+fn net_af_packet_notifies_again_after_its_interface_was_down() {
+    in_namespace(|eal| {
+        let mut peer = End::open(eal, "af_packet", "a0", None);
+        let mut end = End::open(eal, "af_packet_dpdk", "b0", None);
+        let rx = &mut end.queues.rx;
+        for command in ["ip link set b0 down", "ip link delete b0"] {
+            veth::set_up("b0");
+            assert_notifies(rx, |byte| drop(peer.send(peer.small(byte))));
+            assert_eq!(wait(rx, TIMEOUT_MS, || run(command)), Some(POLLERR));
+            assert_eq!(wait(rx, 20, || ()), Some(0), "the error must be reported only once");
+        }
+    });
+}
+
+#[test]
+#[ignore = "requires root"]
 fn tap_notifies_until_it_is_deleted() {
     in_namespace(|eal| {
         let [mut tap, mut peer] = ["tap", "af_packet"].map(|it| End::open(eal, it, "hft0", None));
