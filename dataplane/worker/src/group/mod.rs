@@ -1,8 +1,11 @@
 //! One worker's part of a group: the replica, and the code that feeds it frames, directives and queries.
 
+mod backend_scans;
 mod inspect;
 mod main_worker;
 mod receive;
+
+use std::sync::Arc;
 
 use crossbeam::channel::Receiver;
 use replication::Directive;
@@ -17,6 +20,7 @@ use crate::nic::Nic;
 use crate::query::Query;
 use crate::replica::{Replica, State};
 
+use self::backend_scans::BackendScans;
 use self::main_worker::MainWorker;
 pub(crate) use self::receive::strip_priority;
 
@@ -28,6 +32,7 @@ pub struct Group<N: Nic> {
     queries: Receiver<Query>,
     unserved: Unserved,
     buffers: BufferWatch,
+    scans: BackendScans,
     /// End time of the most recent stall. Directives published before then are not trusted.
     stalled_until_us: u64,
 }
@@ -46,7 +51,8 @@ impl<N: Nic> Group<N> {
         );
         let main = MainWorker::default();
         let buffers = BufferWatch::default();
-        Group { replica, monitor, main, queries, unserved, buffers, stalled_until_us: 0 }
+        let scans = BackendScans::default();
+        Group { replica, monitor, main, queries, unserved, buffers, scans, stalled_until_us: 0 }
     }
 
     /// Records that the poll loop stalled for longer than the detection timeout.
@@ -120,12 +126,28 @@ impl<N: Nic> Group<N> {
         self.handle_queries(now_us, io);
         self.replica.end_unused_leases();
         self.replica.log.resolve_peers(now_us, io);
+        self.buffers.poll(now_us, &self.replica, io);
+        self.unserved.poll(now_us, &self.replica, io);
+
+        let is_reloading = self.replica.upcoming_checks().is_some()
+            || !Arc::ptr_eq(&self.monitor.findings, &self.replica.config.checks);
+        if is_reloading || self.scans.is_due(now_us) {
+            self.scan_backends(now_us, io);
+        }
+    }
+
+    fn scan_backends(&mut self, now_us: u64, io: &mut Io<N>) {
         // All shards have the same backends, so the first shard is sufficient.
         let backends = self.shards().take(1).flat_map(|shard| shard.backends().flatten());
         io.resolve_backends(now_us, backends.filter_map(|backend| backend.addr));
-        self.buffers.poll(now_us, &self.replica, io);
-        self.unserved.poll(now_us, &self.replica, io);
         self.monitor.sync_shards(now_us, &mut self.replica, io);
+
+        // A shard's queue holds only a few commands, so further changes may be waiting.
+        let Replica { shards, config, .. } = &self.replica;
+        if shards.slots.iter().all(|slot| slot.commands.is_empty()) {
+            let backends = config.shard.pools.iter().map(|pool| pool.backends.len()).sum();
+            self.scans.pause(now_us, backends);
+        }
     }
 
     /// Copies the node-wide state that only the first group can observe.
