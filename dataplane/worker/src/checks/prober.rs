@@ -29,6 +29,9 @@ const ORIGIN_US: u64 = 1_000_000;
 pub(super) const FIRST_ROUND_US: u64 = 1_000_000;
 /// Backends without a result are checked at this interval instead, unless there are too many, because clients may wait.
 const URGENT_INTERVAL_US: u64 = 5_000;
+/// The checks of this period start together, up to a number whose replies fit into one burst.
+const BATCH_WINDOW_US: u64 = 10_000;
+const MAX_BATCH: u64 = 16;
 /// A step that is late by more than this is treated as a stall of the poll loop.
 const STALL_THRESHOLD_US: u64 = 50_000;
 /// Interval at which the TLS thread is polled for completed sessions.
@@ -374,9 +377,13 @@ impl Prober {
         &self.findings.checks[self.targets[index].check]
     }
 
-    /// Returns a target's offset within `round_us`, which spreads the checks evenly.
+    /// Returns a target's offset within `round_us`, which spreads the checks evenly. Checks that would follow each
+    /// other closely start together, because waking the worker costs more than a check.
     fn offset_of(&self, index: usize, round_us: u64) -> u64 {
-        round_us * index as u64 / self.targets.len() as u64
+        let count = self.targets.len() as u64;
+        let batch = (BATCH_WINDOW_US * count / round_us.max(1)).clamp(1, MAX_BATCH);
+        let first_of_batch = index as u64 / batch * batch;
+        round_us * first_of_batch / count
     }
 
     fn next_start_us(&self, now_us: u64, index: usize) -> u64 {

@@ -375,6 +375,20 @@ fn checks_are_spread_over_the_interval() {
 }
 
 #[test]
+fn frequent_checks_start_in_small_batches() {
+    let closed = Endpoint { addr: BACKEND.parse().unwrap(), port: PORT + 1 };
+    let pool = PoolSettings::new("pool", &[closed; 240]);
+    let frequent = PoolCheck { every_us: 100_000, ..check(CheckKind::Connect) };
+    let mut world = World::with_pool(frequent, pool, Script::default());
+    world.run_for(199_000);
+
+    world.syns.clear();
+    world.run_for(100_000);
+    let batches = Vec::from_iter(world.syns.chunk_by(u64::eq).map(<[u64]>::len));
+    assert_eq!(batches, [16; 15]);
+}
+
+#[test]
 fn only_flows_of_checks_are_recognized() {
     let mut world = World::new(check(CheckKind::Connect), PORT, Script::default());
     let flow = |local, last, port| Flow {
