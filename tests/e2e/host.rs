@@ -189,7 +189,7 @@ fn nodes_serve_on_hosts_that_refuse_the_optional_rules() {
         &format!(
             r#"#!/bin/sh
         case "$*" in *'-f -') ;; *) exec {nft} "$@" ;; esac
-        sed -E 's/ttl set|maxseg|flags rst|fib daddr|log group/refused/' | {nft} "$@""#
+        sed -E 's/ttl set|maxseg|flags rst|fib daddr|log group|ct timeout/refused/' | {nft} "$@""#
         ),
     );
     let path = lab.sh("chmod +x nft; echo $PWD:$PATH");
@@ -198,10 +198,35 @@ fn nodes_serve_on_hosts_that_refuse_the_optional_rules() {
 
     let findings = lab.sh_on("a", "PATH=$PWD:$PATH holdfast doctor -c $LAB_DIR/a.toml || true");
     for text in [lab.log("a"), findings] {
-        assert_eq!(text.matches("the host refuses").count(), 6, "{text}");
+        assert_eq!(text.matches("the host refuses").count(), 7, "{text}");
     }
     survive_all_faults(&lab, &connect(&lab, &["client"], VIP, 1000..1002));
     assert!(lab.nodes().all(|node| !lab.log(node).contains("unfit")));
+}
+
+#[test]
+fn finished_health_checks_leave_conntrack_within_seconds() {
+    let lab = up(&[]);
+    let _backend = echo_server(&lab, "backend");
+    let service = |port, backend| {
+        Service::relay(&format!("s{port}"), port)
+            .backend("x", backend)
+            .pool_keys("check = 'expect'\ncheck_send = 'hello'\ncheck_expect = 'hello'")
+            .pool_keys("check_every_ms = 500")
+    };
+    let [ipv4, ipv6] = [service(1000, "10.77.0.20:9000"), service(1001, "[fd77::20]:9000")];
+    let lab = lab.serving(format!("{ipv4}{ipv6}"));
+    lab.await_backends("");
+
+    for family in ["ipv4", "ipv6"] {
+        let list = format!(
+            "awk '/^{family} .*TIME_WAIT.*dport=9000/ {{ print $5 }}' /proc/net/nf_conntrack"
+        );
+        wait_for("a finished check", 10, || !lab.sh_on("a", &list).is_empty());
+        for seconds in lab.sh_on("a", &list).lines() {
+            assert!(seconds.parse::<u32>().unwrap() <= 2, "an {family} entry has {seconds} s left");
+        }
+    }
 }
 
 #[test]

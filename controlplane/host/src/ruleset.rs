@@ -24,6 +24,8 @@ use optional::Feature;
 const DELETE: &str = "add table inet holdfast\ndelete table inet holdfast\n";
 /// The hop limit of a late packet that a host has passed on. No client's packet arrives with one just below it.
 const PASSED_HOPS: u8 = 200;
+/// How long conntrack keeps a health check that has ended or got no reply, in seconds.
+const CHECK_TIMEOUTS: &str = "syn_sent: 10, time_wait: 2, close: 2";
 const NFT_TIMEOUT: Duration = Duration::from_secs(30);
 const MARKER: &str = "digest of these rules: ";
 
@@ -58,6 +60,9 @@ pub fn build(
         if allows(Feature::FixedSources) {
             rules.replace_masquerading(plan, topology, &changes.masqueraded);
         }
+        if allows(Feature::CheckExpiry) {
+            rules.expire_health_checks(plan);
+        }
         if allows(Feature::NoTracking) {
             rules.bypass_conntrack(plan, &uplinks);
         }
@@ -66,9 +71,11 @@ pub fn build(
     }
     rules.drop_other_traffic(topology, changes, restricts_ipv6);
 
-    let Rules { untracked, only_vips, resets, destinations, sources, local_sources } = rules;
+    let Rules { timeouts, untracked, only_vips, resets, destinations, sources, local_sources } =
+        rules;
     format!(
-        "chain untracked {{ type filter hook prerouting priority raw;\n{untracked}}}\n\
+        "{timeouts}\
+         chain untracked {{ type filter hook prerouting priority raw;\n{untracked}}}\n\
          chain only_vips {{ type filter hook forward priority filter;\n{only_vips}}}\n\
          chain resets {{ type filter hook output priority raw;\n{resets}}}\n\
          chain destinations {{ type nat hook prerouting priority -199;\n{destinations}}}\n\
@@ -80,6 +87,8 @@ pub fn build(
 /// The rules of each chain, one per line. They are evaluated in the order in which they are added.
 #[derive(Default)]
 struct Rules {
+    /// The conntrack timeout policies to which the rules refer.
+    timeouts: String,
     untracked: String,
     only_vips: String,
     resets: String,
@@ -147,6 +156,21 @@ impl Rules {
                 self.sources +=
                     &format!("{ip} daddr {vip} i{key} {interface} {from} snat {ip} to {fixed}\n");
             }
+        }
+    }
+
+    /// By default, conntrack keeps a closed connection for two minutes, so the checks of a few
+    /// thousand backends would fill its table. These rules must precede any translation.
+    fn expire_health_checks(&mut self, plan: &Plan) {
+        let device = &plan.device;
+        for source in &plan.internal {
+            let ip = family(source);
+            let name = format!("checks_{ip}_{}", plan.port);
+            self.timeouts += &format!(
+                "ct timeout {name} {{ protocol tcp; l3proto {ip}; policy = {{ {CHECK_TIMEOUTS} }}; }}\n"
+            );
+            self.destinations +=
+                &format!("{ip} saddr {source} iifname {device} ct timeout set \"{name}\"\n");
         }
     }
 

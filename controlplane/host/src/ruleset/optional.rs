@@ -18,13 +18,14 @@ pub enum Feature {
     NoTracking,
     Probes,
     ProbeIsolation,
+    CheckExpiry,
 }
 
 /// The features that the host refuses, each with a warning for the operator.
 pub type Refused = BTreeMap<Feature, String>;
 
 /// Each feature, with its purpose and the consequence of its absence.
-const FEATURES: [(Feature, &str); 7] = [
+const FEATURES: [(Feature, &str); 8] = [
     (
         Feature::HopLimit,
         "mark late packets, so those can pass between the hosts until their TTL expires",
@@ -49,6 +50,10 @@ const FEATURES: [(Feature, &str); 7] = [
     (
         Feature::ProbeIsolation,
         "isolate the path probes, so a tracked connection with port 61999 can make them fail",
+    ),
+    (
+        Feature::CheckExpiry,
+        "expire finished health checks, so each keeps a conntrack entry for up to two minutes",
     ),
 ];
 
