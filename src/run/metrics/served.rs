@@ -4,6 +4,7 @@
 //! once. A sum over the nodes would therefore count everything twice, and a join would look like a burst. The totals in
 //! this module increase only while the node is primary.
 
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
 use std::{collections::HashMap, mem};
 
 use admin::{PoolStatus, ServiceStatus, Status, TlsStatus, WorkerStatus};
@@ -13,11 +14,11 @@ use admin::{PoolStatus, ServiceStatus, Status, TlsStatus, WorkerStatus};
 #[derive(Debug, Default)]
 pub struct ServedTotals {
     /// Each group's counter values at the previous poll.
-    previous: HashMap<(u8, String), u64>,
+    previous: HashMap<(u8, Key), u64>,
     /// The groups for which this node was primary at the previous poll, each with the time at which it became primary.
     served: Vec<(u8, u64)>,
     /// The increase of each counter while this node was primary.
-    counted: HashMap<String, u64>,
+    counted: HashMap<Key, u64>,
     shards_taken: u64,
 }
 
@@ -29,9 +30,10 @@ impl ServedTotals {
         let shards_taken = mem::replace(&mut self.shards_taken, status.handover.shards_taken);
         let took_none = shards_taken == self.shards_taken;
         let (before, served) = (mem::take(&mut self.previous), mem::take(&mut self.served));
+        self.previous.reserve(before.len());
         let mut add = |group: u8, is_ours: bool, totals: Totals<'_>| {
             for (name, total) in totals {
-                let key = (group, name.clone());
+                let key = (group, name);
                 let known = before.get(&key).copied().unwrap_or(0);
                 *self.counted.entry(name).or_default() +=
                     if is_ours { total.saturating_sub(known) } else { 0 };
@@ -56,15 +58,24 @@ impl ServedTotals {
     }
 }
 
+/// The digest of a counter's name. Formatting the names of thousands of backends would dominate each poll.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct Key(u64);
+
+impl Key {
+    fn of(name: impl Hash) -> Key {
+        Key(BuildHasherDefault::<DefaultHasher>::new().hash_one(name))
+    }
+}
+
 /// The replicated counters, each with a unique key.
-type Totals<'a> = Vec<(String, &'a mut u64)>;
+type Totals<'a> = Vec<(Key, &'a mut u64)>;
 
 fn replicated(status: &mut Status) -> Totals<'_> {
     totals(&mut status.workers, &mut status.services, &mut status.pools, &mut status.tls)
 }
 
-/// Collects the replicated counters of a node or a group. Names from the configuration are quoted,
-/// which keeps the keys unique.
+/// Collects the replicated counters of a node or a group.
 fn totals<'a>(
     workers: &'a mut [WorkerStatus],
     services: &'a mut [ServiceStatus],
@@ -75,40 +86,40 @@ fn totals<'a>(
     for worker in workers {
         for (name, total) in &mut worker.counters {
             if name.starts_with("tcp_") {
-                all.push((format!("worker {} {name}", worker.index), total));
+                all.push((Key::of(("worker", worker.index, name)), total));
             }
         }
     }
 
     for service in services {
         for (name, total) in &mut service.counters {
-            all.push((format!("service {:?} {name}", service.name), total));
+            all.push((Key::of(("service", &service.name, name)), total));
         }
     }
 
     for pool in pools {
         for (name, total) in &mut pool.counters {
-            all.push((format!("pool {:?} {name}", pool.name), total));
+            all.push((Key::of(("pool", &pool.name, name)), total));
         }
         for backend in pool.backends.iter_mut().filter(|backend| !backend.removed) {
-            let prefix = format!("backend {:?} {:?}", pool.name, backend.name);
+            let prefix = Key::of(("backend", &pool.name, &backend.name));
             all.extend([
-                (format!("{prefix} opened"), &mut backend.opened),
-                (format!("{prefix} failed"), &mut backend.failed),
-                (format!("{prefix} bytes_to"), &mut backend.bytes_to),
-                (format!("{prefix} bytes_from"), &mut backend.bytes_from),
+                (Key::of((prefix, "opened")), &mut backend.opened),
+                (Key::of((prefix, "failed")), &mut backend.failed),
+                (Key::of((prefix, "bytes_to")), &mut backend.bytes_to),
+                (Key::of((prefix, "bytes_from")), &mut backend.bytes_from),
             ]);
         }
     }
 
     if let Some(tls) = tls {
         all.extend([
-            ("tls handshakes".into(), &mut tls.handshakes),
-            ("tls resumed".into(), &mut tls.resumed),
-            ("tls key_updates".into(), &mut tls.key_updates),
+            (Key::of("tls handshakes"), &mut tls.handshakes),
+            (Key::of("tls resumed"), &mut tls.resumed),
+            (Key::of("tls key_updates"), &mut tls.key_updates),
         ]);
         for (name, total) in &mut tls.failures {
-            all.push((format!("tls failure {name}"), total));
+            all.push((Key::of(("tls failure", name)), total));
         }
     }
     all
