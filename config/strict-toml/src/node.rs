@@ -241,6 +241,12 @@ impl<'de> Deserializer<'de> for Node<'_, '_> {
         visitor: V,
     ) -> Result<V::Value, Error> {
         match name {
+            // Options such as a device's `role=server,socket=PATH` are a single value.
+            one_or_more::NAME
+                if self.value.get_ref().as_str().is_some_and(|text| text.contains('=')) =>
+            {
+                self.list(&[], visitor)
+            }
             // Split only at commas, because a value such as a range may contain spaces.
             one_or_more::NAME => self.list(&[','], visitor),
             _ => visitor.visit_newtype_struct(self),

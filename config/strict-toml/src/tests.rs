@@ -133,6 +133,7 @@ fn list_written_as_string_suggests_list_syntax() {
         read("words = '/bin/x -v'").unwrap_err(),
         "x:1: `words`: write a list: [\"/bin/x\", …]"
     );
+    assert_eq!(read("ranges = 'role=server,id=0'").unwrap().ranges.0, ["role=server,id=0"]);
     assert_eq!(read("ranges = '1, 2'").unwrap_err(), "x:1: `ranges`: write a list: [\"1\", \"2\"]");
 }
 
