@@ -17,7 +17,7 @@ SUITES=(
     "backends      backend failover by replay and by a standby"
     "clients       TLS clients, hostile loads and other TCP stacks"
     "recipes       the manual's recipes; needs kube-apiserver and kubectl, or micromamba"
-    "measurements  short runs of the benchmarks for lossy paths and commit rules"
+    "measurements  short runs of the benchmarks for lossy paths, commit rules and the performance page"
     "fuzz          a few seconds of each fuzz target"
     "debian13      the demo and bonds on Debian 13"
     "package       the package and the tarball in clean systems"
@@ -38,7 +38,7 @@ SERVERS_AND_CLIENTS=(
     # the status page's test
     chromium chromium-driver
     # backends, and proxies to compare with
-    postgresql nginx-light libnginx-mod-stream apache2-bin haproxy keepalived openssh-server nbdkit
+    postgresql nginx-light libnginx-mod-stream apache2-bin haproxy keepalived conntrack conntrackd openssh-server nbdkit
     # host mode's BGP and firewall tests
     bird2 iptables systemd
     # the drills' clients
@@ -141,6 +141,7 @@ suite_relays() {
     check_optimized relay-drill --rounds 4
     check_optimized relay-drill --forward --connections 20000
     check_optimized relay-drill --beside-haproxy --rounds 2
+    check_optimized conntrackd-drill
     check_optimized scale-out --seconds 3
 }
 

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod conntrackd;
 mod failover;
 mod interop;
 mod production;
@@ -38,6 +39,8 @@ enum Drill {
     Recipe(recipe::Args),
     #[command(name = "production-drill")]
     Production(production::Args),
+    #[command(name = "conntrackd-drill")]
+    Conntrackd(conntrackd::Args),
     /// A child process of the production drill.
     #[command(hide = true)]
     IdleBatch(production::batch::Args),
@@ -74,6 +77,7 @@ fn main() -> ExitCode {
         Drill::Stall(args) => stall::run(args),
         Drill::Recipe(args) => recipe::run(args),
         Drill::Production(args) => production::run(args),
+        Drill::Conntrackd(args) => conntrackd::run(args),
         Drill::IdleBatch(args) => production::batch::run(args),
         Drill::Interop(args) => interop::run(args),
         Drill::ScaleOut(args) => scale_out::run(args),

@@ -1,0 +1,148 @@
+//! Clients that count their lost connections.
+//!
+//! All have the same address, so NAT never has to change a port. That is the best case for recovery by a hash.
+
+use std::io::{self, Read as _, Write as _};
+use std::net::{SocketAddr, TcpStream};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use harness::{Lab, VIP, elapse};
+
+use super::pair::SERVICE_PORT;
+use crate::report::spread;
+
+pub const CHURNING_CLIENTS: usize = 400;
+/// Allows five retransmissions of a request.
+const TIMEOUT: Duration = Duration::from_secs(8);
+
+/// Connections that stay silent through the faults.
+pub struct Idle(Vec<TcpStream>);
+
+impl Idle {
+    pub fn open(lab: &Lab, count: u32) -> Idle {
+        let open = |_| {
+            let stream = connect().expect("cannot open an idle connection");
+            exchange(&stream).expect("a request failed before any fault");
+            stream
+        };
+        Idle(lab.as_client(|| (0..count).map(open).collect()))
+    }
+
+    pub fn count_lost(self) -> usize {
+        let pending: Vec<_> = self.0.iter().filter(|stream| send(stream).is_ok()).collect();
+        let deadline = Instant::now() + TIMEOUT;
+        self.0.len() - pending.iter().filter(|stream| receive(stream, deadline).is_ok()).count()
+    }
+}
+
+/// Clients that repeatedly connect, send two requests with a pause between them, and disconnect.
+pub struct Churn {
+    shared: Arc<Shared>,
+    /// Each thread returns its longest wait for a handshake or a response, unless a connection failed.
+    clients: Vec<JoinHandle<Option<Duration>>>,
+}
+
+#[derive(Default)]
+struct Shared {
+    should_stop: AtomicBool,
+    opened: AtomicUsize,
+    not_opened: AtomicUsize,
+    lost: AtomicUsize,
+}
+
+pub struct Tally {
+    pub lost: usize,
+    pub not_opened: usize,
+    /// The median and the maximum of the longest waits of the clients without a failure.
+    pub pauses_us: Option<[f64; 2]>,
+}
+
+impl Churn {
+    pub fn start(lab: &Lab, lifetime_ms: u64) -> Churn {
+        lab.sh("sysctl -qw net.ipv4.tcp_tw_reuse=1");
+        let shared = Arc::<Shared>::default();
+        let spawn = |_| {
+            let shared = Arc::clone(&shared);
+            thread::spawn(move || run_client(&shared, lifetime_ms))
+        };
+        let clients = lab.as_client(|| (0..CHURNING_CLIENTS).map(spawn).collect());
+        Churn { shared, clients }
+    }
+
+    /// Returns the new connections per second during the next two seconds.
+    pub fn measure_rate(&self) -> usize {
+        let before = self.shared.opened.load(Relaxed);
+        elapse(2000);
+        (self.shared.opened.load(Relaxed) - before) / 2
+    }
+
+    /// Waits until each client has completed or lost its current connection.
+    pub fn finish(self) -> Tally {
+        self.shared.should_stop.store(true, Relaxed);
+        let waits = self.clients.into_iter().filter_map(|client| client.join().unwrap());
+        let pauses_us = spread(waits.map(|wait| wait.as_micros() as f64));
+
+        let Shared { lost, not_opened, .. } = &*self.shared;
+        Tally { lost: lost.load(Relaxed), not_opened: not_opened.load(Relaxed), pauses_us }
+    }
+}
+
+fn run_client(shared: &Shared, lifetime_ms: u64) -> Option<Duration> {
+    elapse(fastrand::u64(..lifetime_ms));
+
+    let mut longest = Duration::ZERO;
+    let mut has_failed = false;
+    while !shared.should_stop.load(Relaxed) {
+        let start = Instant::now();
+        let Ok(stream) = connect() else {
+            shared.not_opened.fetch_add(1, Relaxed);
+            has_failed = true;
+            elapse(lifetime_ms);
+            continue;
+        };
+        shared.opened.fetch_add(1, Relaxed);
+        longest = longest.max(start.elapsed());
+
+        match converse(&stream, lifetime_ms) {
+            Ok(wait) => longest = longest.max(wait),
+            Err(_) => {
+                shared.lost.fetch_add(1, Relaxed);
+                has_failed = true;
+            }
+        }
+    }
+    (!has_failed).then_some(longest)
+}
+
+fn converse(stream: &TcpStream, lifetime_ms: u64) -> io::Result<Duration> {
+    let first_wait = exchange(stream)?;
+    // A fixed time would keep the clients in step after a pause.
+    elapse(lifetime_ms / 2 + fastrand::u64(..lifetime_ms));
+    Ok(first_wait.max(exchange(stream)?))
+}
+
+fn connect() -> io::Result<TcpStream> {
+    TcpStream::connect_timeout(&SocketAddr::new(VIP.parse().unwrap(), SERVICE_PORT), TIMEOUT)
+}
+
+fn exchange(stream: &TcpStream) -> io::Result<Duration> {
+    let start = Instant::now();
+    send(stream)?;
+    receive(stream, start + TIMEOUT)?;
+    Ok(start.elapsed())
+}
+
+fn send(mut stream: &TcpStream) -> io::Result<()> {
+    stream.write_all(b"x")
+}
+
+fn receive(mut stream: &TcpStream, deadline: Instant) -> io::Result<()> {
+    match deadline.saturating_duration_since(Instant::now()) {
+        Duration::ZERO => stream.set_nonblocking(true)?,
+        remaining => stream.set_read_timeout(Some(remaining))?,
+    }
+    stream.read_exact(&mut [0])
+}
