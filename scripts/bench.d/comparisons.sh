@@ -9,7 +9,7 @@
 # A comparison has one baseline, or two of which the better one counts. With "-", the subject is a percentage and the
 # baseline is 100 %. The target is the minimum ratio, or the maximum if it starts with "<=".
 #
-# A stage runs its measurements in row order. Idle CPU comes before any load, and the connection rate comes last
+# A stage runs its measurements in row order, except that idle CPU comes before any load. The connection rate comes last
 # because it leaves many connections in TIME-WAIT.
 #
 # name | subject | baselines | target | description
@@ -64,7 +64,11 @@ no-fast-path-upload      | no_fast_path_up   | stream_up haproxy_up     | -     
 no-fast-path-connections | no_fast_path_crr  | stream_crr haproxy_crr   | -      | connections per second: forwarding pair in host mode, fast path off / the better proxy
 '
 # The proxies run in the middle of the stages that are compared with them.
-SHARED_STAGES=(no_fast_path flood host relay_pair proxies forward_pair relay host_forward dnat relay_1g flood_1g memif memif_pair)
+SHARED_STAGES=(
+    no_fast_path flood tap_relay pmd_relay host relay_pair proxies forward_pair relay host_forward conntrackd dnat
+    pmd_forward tap_forward relay_1g flood_1g memif memif_pair single paired confirm_each confirm_late
+    rule_early rule_all rule_none rule_all3 rule_majority tls_pair tls_proxies
+)
 
 EXTRA_COMPARISONS='
 relay-download-1500 | relay_1500_down      | stream_down haproxy_down | 0.55 | relayed download, link MTU 1500: pair / the better proxy
@@ -86,27 +90,28 @@ tls-relay-download  | tls_pair_relay       | tls_nginx_relay tls_haproxy_relay |
 # comparison_rows [SET…]: prints the rows of these sets, or of all sets, with tabs between the columns.
 comparison_rows() {
     local name
-    [ $# -gt 0 ] || set -- main host no-fast-path extra
+    [ $# -gt 0 ] || set -- main host no-fast-path extra page
     for name in "$@"; do
         case $name in
         main) echo "$MAIN_COMPARISONS" ;;
         host) echo "$HOST_COMPARISONS" ;;
         no-fast-path) echo "$NO_FAST_PATH_COMPARISONS" ;;
         extra) echo "$EXTRA_COMPARISONS" ;;
+        page) page_only_comparisons ;;
         esac
     done | sed -n 's/ *| */\t/gp'
 }
-# shellcheck disable=SC2120 # scripts/bench passes the argument.
 comparison_names() { comparison_rows "$@" | cut -f1; }
 # shellcheck disable=SC2154 # scripts/bench sets the option.
-default_comparisons() { if $quick; then comparison_names | grep -v '^tls-'; else comparison_names; fi; }
+default_comparisons() { if $quick; then comparison_names main host no-fast-path extra | grep -v '^tls-'; else comparison_names; fi; }
 is_comparison() { grep -qxF -- "$1" < <(comparison_names); }
-list_comparisons() { comparison_rows "$1" | awk -F'\t' '{ printf "%-25s target %-6s %s\n", $1, $4, $5 }'; }
+list_comparisons() { comparison_rows "$1" | awk -F'\t' '{ printf "%-33s target %-6s %s\n", $1, $4, $5 }'; }
 
 # shared_schedule ROUND NAME…: prints a line "COMPARISON,… MEASUREMENT" for each run of the round, grouped by stage.
 # Even rounds reverse the stages.
 shared_schedule() {
     awk -F'\t' -v round="$1" -v selected=" ${*:2} " -v stage_list="${SHARED_STAGES[*]}" '
+        function phase_of(name) { return name ~ /_idle$/ ? 1 : name ~ /_crr$/ ? 3 : 2 }
         NR == FNR { stage_of[$1] = $2; next }
         index(selected, " " $1 " ") {
             count = split($2 " " $3, sides, " ")
@@ -119,10 +124,13 @@ shared_schedule() {
         }
         END {
             count = split(stage_list, stages, " ")
-            for (s = 1; s <= count; s++)
-                for (i = 1; i <= total; i++)
-                    if (stage_of[runs[i]] == stages[round % 2 ? s : count + 1 - s]) print substr(users[runs[i]], 2), runs[i]
-        }' <(measurement_rows) <(comparison_rows main host no-fast-path)
+            for (s = 1; s <= count; s++) {
+                stage = stages[round % 2 ? s : count + 1 - s]
+                for (phase = 1; phase <= 3; phase++)
+                    for (i = 1; i <= total; i++)
+                        if (stage_of[runs[i]] == stage && phase_of(runs[i]) == phase) print substr(users[runs[i]], 2), runs[i]
+            }
+        }' <(measurement_rows) <(comparison_rows main host no-fast-path page)
 }
 
 # extra_schedule ROUND NAME…: prints a line "COMPARISON MEASUREMENT" for each run of the round, in order.

@@ -3,7 +3,10 @@
 
 # program or file:package, of what only benchmarks need
 STREAM_MODULE=/usr/lib/nginx/modules/ngx_stream_module.so
-YARDSTICKS=(dpdk-testpmd:dpdk-dev nginx:nginx-light "$STREAM_MODULE:libnginx-mod-stream" haproxy:haproxy)
+YARDSTICKS=(
+    dpdk-testpmd:dpdk-dev nginx:nginx-light "$STREAM_MODULE:libnginx-mod-stream" haproxy:haproxy
+    conntrackd:conntrackd keepalived:keepalived
+)
 
 is_there() { command -v "$1" >/dev/null || [ -e "$1" ]; }
 

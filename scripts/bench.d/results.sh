@@ -7,7 +7,7 @@ measurement_rows() {
     awk -F' *[|] *' 'NF == 4 { gsub(/^ +/, "", $1); gsub(/ /, ",", $3); printf "%s\t%s\t%s\t%s\n", $1, $2, $3, $4 }' \
         <<<"$MEASUREMENTS"
 }
-is_measurement() { measurement_rows | cut -f1 | grep -qx "$1"; }
+is_measurement() { grep -qxF -- "$1" < <(measurement_rows | cut -f1); }
 list_measurements() { measurement_rows | awk -F'\t' '{ printf "%-18s goals %-8s %s\n", $1, $3, $4 }'; }
 
 # chosen_measurements GOALS NAMES: lines of name, stage, description.
@@ -107,7 +107,7 @@ print_comparisons() {
             .baseline.measurement + (if .errors == [] then "" else " (failed runs: \(.errors | length))" end)])
         | @tsv' "$WORK/document.json" |
         awk -F'\t' 'BEGIN { print "" }
-            { printf "%-24s %10s %10s  %-15s %5s  %-12s %6s  %-7s  %-3s  %s\n", $1, $2, $3, $4, $5, $6, $7, $8, $9, $10 }'
+            { printf "%-33s %10s %10s  %-15s %5s  %-12s %6s  %-7s  %-3s  %s\n", $1, $2, $3, $4, $5, $6, $7, $8, $9, $10 }'
 }
 
 print_tables() {
@@ -134,7 +134,7 @@ print_comparison_changes() {
         .comparisons[] | select(.ratio) | . as $now | $before[0].comparisons[]? | select(.name == $now.name and .ratio)
         | [.name, (.ratio | rounded), spread, ($now | (.ratio | rounded), spread),
            "\(($now.ratio / .ratio - 1) * 1000 | round / 10) %"] | @tsv' "$WORK/document.json" |
-        awk -F'\t' -v file="$1" -v format='%-24s %6s  %-12s %6s  %-12s %9s\n' '
+        awk -F'\t' -v file="$1" -v format='%-33s %6s  %-12s %6s  %-12s %9s\n' '
             NR == 1 { printf "\ncompared with %s\n" format, file, "comparison", "before", "range", "after", "range", "change" }
             { printf format, $1, $2, $3, $4, $5, $6 }'
 }
@@ -163,6 +163,7 @@ write_up() {
     print_tables
     [ -z "$compare" ] || print_changes "$compare"
     [ -z "$json" ] || cp "$WORK/document.json" "$json"
+    [ -z "$page" ] || python3 "$REPO/scripts/bench.d/page.py" <(page_layout) "$WORK/document.json" "$page" || return 1
     [ -n "$html" ] || return 0
     mapfile -t files < <(median_results)
     [ ${#files[@]} -gt 0 ] || die "cannot create the report: no holdfast-perf run completed"

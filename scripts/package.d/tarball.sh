@@ -66,7 +66,7 @@ build_tarball() {
     install -Dm 644 -t "$tree/share/man/man1" "$made"/man/*
     rm "$tree"/share/man/man1/holdfast-perf*
     install -Dm 644 -t "$tree/share/bash-completion/completions" "$made/bash/holdfast"
-    install -Dm 644 -t "$doc" LICENSE CHANGELOG.md docs/*.md docs/*.png
+    install -Dm 644 -t "$doc" LICENSE CHANGELOG.md docs/*.md docs/*.png docs/*.svg
     cp -r docs/examples docs/monitoring docs/recipes "$doc"
     cp scripts/package.d/node.toml "$doc/examples"
     library_notices "$doc/licenses"

@@ -170,6 +170,7 @@ suite_measurements() {
     build_optimized
     check_optimized goodput --runs 1 --seconds 2 --rtt 20 --loss 1 --lab-loss 1
     check_optimized commit-rules --runs 1 --seconds 1 --delays 50
+    check_optimized bench --quick --only page --page "$TARGET/page"
 }
 
 suite_fuzz() { check "$REPO/scripts/fuzz" --smoke; }
