@@ -16,7 +16,7 @@ jobs:
     timeout-minutes: 120
     container:
       image: rust:1.95-${{ matrix.codename }}
-      # The packages are tested with a failover in a chroot.
+      # The packages are trained in network namespaces, and tested with a failover in a chroot.
       options: --privileged --init
     defaults:
       run:
@@ -36,7 +36,7 @@ jobs:
           fi
       - name: Build and test the packages
         run: |
-          scripts/package --test
+          scripts/package --pgo --test
           mkdir dist
           # Each package depends on the DPDK of the Debian release that has built it.
           for file in target/debian/*.deb; do

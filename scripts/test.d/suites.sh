@@ -21,6 +21,7 @@ SUITES=(
     "fuzz          a few seconds of each fuzz target"
     "debian13      the demo and bonds on Debian 13"
     "package       the package and the tarball in clean systems"
+    "pgo           the same packages with profile-guided optimization, as they are released"
     "machines      virtual machines with PCI NICs, systemd and power cuts"
 )
 # shellcheck disable=SC2034 # scripts/test uses it.
@@ -178,6 +179,11 @@ suite_fuzz() { check "$REPO/scripts/fuzz" --smoke; }
 suite_debian13() { check "$REPO/scripts/debian13"; }
 
 suite_package() { check_optimized package --test; }
+
+suite_pgo() {
+    check "$REPO/scripts/pgo.d/tests"
+    check_optimized package --pgo --test
+}
 
 suite_machines() {
     prepare_application_drills
