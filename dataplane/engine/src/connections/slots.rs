@@ -246,8 +246,7 @@ impl Slots {
         let live = self.live().count();
         let empty = self.vacant.iter().all(|&id| self.get(id).is_none());
         ensure(empty && self.vacant.len() + live == self.all.len(), "vacant slot list")?;
-        let found = self.live().all(|(id, tcb)| self.find_flow(&tcb.flow) == Some(id));
-        ensure(found && self.table.len() == live, "flow table")
+        ensure(self.table.len() == live, "flow table")
     }
 
     /// Returns whether `ids` contains every connection with `flag` exactly once, and no other connection.

@@ -363,21 +363,40 @@ impl Usage {
         files: &Files,
         forwarded: &ForwardTable,
     ) -> Result<(), &'static str> {
-        for (index, service) in self.services.iter().enumerate() {
-            let own = |tcb: &Tcb| usize::from(tcb.service) == index;
-            let count = |flag| slots.live().filter(|(_, tcb)| own(tcb) && tcb.has(flag)).count();
-            let listed = service.half_open_list.ids(slots).count();
-            let (forwarded, half_forwarded) = forwarded.count_of_service(index);
-            if service.terminated_half_open() as usize != listed
-                || listed != count(TcbFlags::HALF_OPEN)
-                || service.connections as usize != count(TcbFlags::COUNTED) + forwarded
-                || service.forwarded_half_open as usize != half_forwarded
+        #[derive(Clone, Default)]
+        struct Found {
+            terminated: u32,
+            counted: u32,
+            half_open: u32,
+            forwarded_half_open: u32,
+        }
+
+        // One pass serves all services, of which there may be hundreds.
+        let mut by_service = vec![Found::default(); self.services.len()];
+        for (_, tcb) in slots.live() {
+            let found = by_service.get_mut(usize::from(tcb.service)).ok_or("service index")?;
+            found.terminated += 1;
+            found.counted += u32::from(tcb.has(TcbFlags::COUNTED));
+            found.half_open += u32::from(tcb.has(TcbFlags::HALF_OPEN));
+        }
+        for connection in forwarded.open() {
+            if let Some(found) = by_service.get_mut(usize::from(connection.service)) {
+                found.counted += 1;
+                found.forwarded_half_open += u32::from(connection.half_open);
+            }
+        }
+
+        for (index, (service, found)) in self.services.iter().zip(by_service).enumerate() {
+            let listed = service.half_open_list.ids(slots).count() as u32;
+            if service.terminated_half_open() != listed
+                || listed != found.half_open
+                || service.connections != found.counted
+                || service.forwarded_half_open != found.forwarded_half_open
             {
                 return Err("service connection count");
             }
             let retired = files.retired(index as u16);
-            let all = || slots.live().filter(|(_, tcb)| own(tcb)).count();
-            if retired.is_some_and(|retired| retired.connections as usize != all()) {
+            if retired.is_some_and(|retired| retired.connections != found.terminated) {
                 return Err("retired service connection count");
             }
         }

@@ -240,25 +240,21 @@ impl ForwardTable {
         }
     }
 
-    /// Returns the number of open forwarded connections of a service, and how many of them are half-open.
-    pub fn count_of_service(&self, service: usize) -> (usize, usize) {
-        let own = || self.open().filter(|connection| usize::from(connection.service) == service);
-        (own().count(), own().filter(|connection| connection.half_open).count())
+    pub fn save_entry(&self, id: u32, out: &mut Writer<'_>) {
+        out.bool(self.get(id).is_some());
+        if let Some(connection) = self.get(id) {
+            connection.save(out);
+        }
     }
 
-    pub fn save(&self, out: &mut Writer<'_>) {
-        out.u32(self.connections.len() as u32);
-        for connection in &self.connections {
-            out.bool(connection.is_some());
-            connection.iter().for_each(|connection| connection.save(out));
-        }
+    pub fn save_vacant(&self, out: &mut Writer<'_>) {
         out.ids(&self.vacant);
-        let used = self
-            .connections
-            .iter()
-            .zip(&self.accounts)
-            .filter(|(connection, _)| connection.is_some());
-        used.for_each(|(_, account)| account.save(out));
+    }
+
+    pub fn save_account(&self, id: u32, out: &mut Writer<'_>) {
+        if self.get(id).is_some() {
+            self.account(id).save(out);
+        }
     }
 
     pub fn save_paused(&self, out: &mut Writer<'_>) {
@@ -278,39 +274,61 @@ impl ForwardTable {
         Ok(())
     }
 
-    pub fn restore(
-        &mut self,
-        config: &Settings,
-        now: Instant,
-        input: &mut Reader<'_>,
-    ) -> Result<(), SnapshotError> {
-        let count = input.u32("number of forwarded connections")?;
-        if count as usize > self.capacity {
+    /// Returns the number of entries that follow.
+    pub fn restore_count(&self, input: &mut Reader<'_>) -> Result<usize, SnapshotError> {
+        let count = input.u32("number of forwarded connections")? as usize;
+        if count > self.capacity {
             return Err(SnapshotError::Capacity { what: "forwarded connections" });
         }
-        for id in 0..count {
-            self.connections.push(None);
-            if input.bool("forwarded connection")? {
-                let connection = Forwarded::restore(input)?;
-                let in_use = |flow| self.find(flow_hash(flow), flow).is_some();
-                if in_use(&connection.client)
-                    || in_use(&connection.server)
-                    || !connection.is_valid(config)
-                {
-                    return Err(input.invalid("forwarded connection", id.into()));
-                }
-                self.put(id, connection);
-            }
+        Ok(count)
+    }
+
+    /// Restores the next entry, and adds it to `usage`.
+    pub fn restore_entry(
+        &mut self,
+        config: &Settings,
+        usage: &mut Usage,
+        input: &mut Reader<'_>,
+    ) -> Result<(), SnapshotError> {
+        let id = self.connections.len() as u32;
+        self.connections.push(None);
+        if !input.bool("forwarded connection")? {
+            return Ok(());
         }
-        self.vacant.extend(input.ids(count as usize)?);
+
+        let connection = Forwarded::restore(input)?;
+        let in_use = |flow| self.find(flow_hash(flow), flow).is_some();
+        if in_use(&connection.client) || in_use(&connection.server) || !connection.is_valid(config)
+        {
+            return Err(input.invalid("forwarded connection", id.into()));
+        }
+
+        self.put(id, connection);
+        if !connection.closed {
+            let client = Some(connection.client.remote.addr);
+            usage.add_connection(config, connection.service, client, connection.half_open);
+        }
+        Ok(())
+    }
+
+    pub fn restore_vacant(&mut self, input: &mut Reader<'_>) -> Result<(), SnapshotError> {
+        self.vacant.extend(input.ids(self.connections.len())?);
         let empty = self.vacant.iter().all(|&id| self.connections[id as usize].is_none());
         if !empty || self.count() != self.connections.iter().flatten().count() {
             return Err(input.invalid("forwarded connection free list", self.vacant.len() as u64));
         }
-        for connection in &self.connections {
-            let account = connection.map(|_| Account::restore(input, now)).transpose()?;
-            self.accounts.push(account.unwrap_or_default());
-        }
+        Ok(())
+    }
+
+    /// Restores the statistics of the next entry.
+    pub fn restore_account(
+        &mut self,
+        now: Instant,
+        input: &mut Reader<'_>,
+    ) -> Result<(), SnapshotError> {
+        let connection = self.get(self.accounts.len() as u32);
+        let account = connection.map(|_| Account::restore(input, now)).transpose()?;
+        self.accounts.push(account.unwrap_or_default());
         Ok(())
     }
 }

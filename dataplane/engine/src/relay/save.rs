@@ -7,7 +7,6 @@ use crate::connections::Slots;
 use crate::pool::{Pool, ReplayCounts, is_removed};
 use crate::service::relay::Mode;
 use crate::snapshot::{Reader, Snapshot, SnapshotError, Writer};
-use crate::tcp::Shared;
 use crate::tcp::tcb::TcbFlags;
 
 impl Relays {
@@ -23,15 +22,15 @@ impl Relays {
         self.clients.save(slots, out);
     }
 
-    pub fn save_journals(&self, pools: &[Pool], shared: &Shared, out: &mut Writer<'_>) {
+    pub fn save_journal_ids(&self, pools: &[Pool], out: &mut Writer<'_>) {
         pools.iter().for_each(|pool| pool.counts.replay.save(out));
         pools.iter().for_each(|pool| pool.save_replay_causes(out));
-        self.replays.save(&shared.buffers.blocks, out);
+        self.replays.save_ids(out);
     }
 
-    pub fn save_mirrors(&self, pools: &[Pool], shared: &Shared, out: &mut Writer<'_>) {
+    pub fn save_mirror_ids(&self, pools: &[Pool], out: &mut Writer<'_>) {
         pools.iter().for_each(|pool| pool.save_staleness(out));
-        self.replays.standbys.save(&shared.buffers.blocks, out);
+        self.replays.standbys.save_ids(out);
     }
 }
 
@@ -42,25 +41,45 @@ impl RelayContext<'_> {
     }
 
     /// `is_legacy` selects the format of snapshot version 10.
-    pub fn restore_journals(
+    pub fn restore_journal_ids(
         &mut self,
         is_legacy: bool,
         input: &mut Reader<'_>,
-    ) -> Result<(), SnapshotError> {
+    ) -> Result<Vec<u32>, SnapshotError> {
         for pool in self.pools.iter_mut() {
             pool.counts.replay = ReplayCounts::restore(input)?;
         }
         if !is_legacy {
             self.pools.iter_mut().try_for_each(|pool| pool.restore_replay_causes(input))?;
         }
-        self.replays.restore(self.slots, &mut self.shared.buffers.blocks, is_legacy, input)
+        input.ids(self.slots.all().len())
     }
 
-    pub fn restore_mirrors(&mut self, input: &mut Reader<'_>) -> Result<(), SnapshotError> {
+    pub fn restore_journal(
+        &mut self,
+        id: u32,
+        is_legacy: bool,
+        input: &mut Reader<'_>,
+    ) -> Result<(), SnapshotError> {
+        self.replays.restore_entry(
+            id,
+            self.slots,
+            &mut self.shared.buffers.blocks,
+            is_legacy,
+            input,
+        )
+    }
+
+    pub fn restore_mirror_ids(
+        &mut self,
+        input: &mut Reader<'_>,
+    ) -> Result<Vec<u32>, SnapshotError> {
         self.pools.iter_mut().try_for_each(|pool| pool.restore_staleness(input))?;
-        self.replays.standbys.restore(self.slots, &mut self.shared.buffers.blocks, input)?;
-        self.recount_standbys();
-        Ok(())
+        input.ids(self.slots.all().len())
+    }
+
+    pub fn restore_mirror(&mut self, id: u32, input: &mut Reader<'_>) -> Result<(), SnapshotError> {
+        self.replays.standbys.restore_entry(id, self.slots, &mut self.shared.buffers.blocks, input)
     }
 
     pub fn restore_standby_input(&mut self, section: &[u8]) -> Result<(), SnapshotError> {

@@ -78,13 +78,17 @@ impl Shard {
     /// Like [`save`](Self::save), but the snapshot can be restored with any settings for which there is no
     /// [`misfit`](Self::misfit). The restored shard [awaits its settings](Self::awaits_settings).
     pub fn save_portable(&self, out: &mut Vec<u8>) {
+        self.save_definitions(out);
+        self.save(out);
+    }
+
+    pub(super) fn save_definitions(&self, out: &mut Vec<u8>) {
         let config = self.files.without_retired(&self.config).0;
         let pools = config.pools.iter().map(StoredPool::from).collect();
         let definitions: Definitions = (config.services, pools, config.sources);
         let header = &mut Writer::new(out);
         header.u16(PORTABLE);
         save_settings(&definitions, header);
-        self.save(out);
     }
 
     /// Returns whether the shard still has the services and pools of a portable snapshot. The caller must then call

@@ -2,7 +2,7 @@
 
 use engine::hash::Division;
 use engine::settings::SettingsBuilder;
-use engine::shard::{Restoring, Shard};
+use engine::shard::{Restoring, Saving, Shard};
 use engine::snapshot::{SnapshotError, Writer};
 use proptest::prelude::*;
 
@@ -148,4 +148,31 @@ fn flow_division_is_restored_from_snapshot() {
     let shard = restored(config, &bytes, 1);
     assert_eq!((shard.index(), shard.division()), (1, Division::Range));
     assert_eq!(saved(&shard), bytes);
+}
+
+#[test]
+fn slices_are_limited_by_their_budget() {
+    const BUDGET_BYTES: usize = 1000;
+    let mut pair = Pair::new(config(), Quality::erratic(2_000, 0), 1);
+    for _ in 0..40 {
+        pair.connect(DISCARD, DISCARD_INDEX);
+    }
+    pair.run(100_000);
+
+    let mut bytes = Vec::new();
+    let mut saving = Saving::begin(&pair.server, &mut bytes);
+    let mut has_more = true;
+    while has_more {
+        let start = bytes.len();
+        has_more = saving.save_slice(&pair.server, BUDGET_BYTES, &mut bytes);
+        assert!(bytes.len() - start < 3 * BUDGET_BYTES);
+    }
+    assert!(bytes.len() > 6 * BUDGET_BYTES);
+
+    let mut restoring =
+        Restoring::begin_with(config().build().unwrap(), content(), &bytes).unwrap();
+    for _ in 0..bytes.len() / BUDGET_BYTES {
+        assert_eq!(restoring.restore_slice(&bytes, BUDGET_BYTES), Ok(true));
+    }
+    assert!(saved(&restoring.finish(&bytes).unwrap()) == bytes);
 }

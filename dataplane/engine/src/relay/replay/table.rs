@@ -194,52 +194,53 @@ impl Replays {
         })
     }
 
-    pub fn save(&self, pool: &Pool, out: &mut Writer<'_>) {
+    pub fn save_ids(&self, out: &mut Writer<'_>) {
         out.u32(self.live().count() as u32);
         self.live().for_each(|(id, _)| out.u32(id));
-        for (_, Entry { status, journal }) in self.live() {
-            out.raw(&status.bytes());
-            out.bool(status.waited_ms.is_some());
-            status.waited_ms.into_iter().for_each(|ms| out.u32(ms));
-            out.bool(status.cause.is_some());
-            status.cause.into_iter().for_each(|cause| out.u8(cause as u8));
-            out.option_u64(status.skipping_since.map(Instant::as_micros));
-            out.bool(journal.is_some());
-            journal.iter().for_each(|journal| journal.save(pool, out));
-        }
     }
 
-    /// Restores the entries, after the connections. `is_legacy` selects the format of snapshot version 10.
-    pub fn restore(
+    pub fn save_entry(&self, id: u32, pool: &Pool, out: &mut Writer<'_>) {
+        let Some(Entry { status, journal }) = self.entry(id) else { return };
+        out.raw(&status.bytes());
+        out.bool(status.waited_ms.is_some());
+        status.waited_ms.into_iter().for_each(|ms| out.u32(ms));
+        out.bool(status.cause.is_some());
+        status.cause.into_iter().for_each(|cause| out.u8(cause as u8));
+        out.option_u64(status.skipping_since.map(Instant::as_micros));
+        out.bool(journal.is_some());
+        journal.iter().for_each(|journal| journal.save(pool, out));
+    }
+
+    /// Restores an entry, after the connections. `is_legacy` selects the format of snapshot version 10.
+    pub fn restore_entry(
         &mut self,
+        id: u32,
         slots: &Slots,
         pool: &mut Pool,
         is_legacy: bool,
         input: &mut Reader<'_>,
     ) -> Result<(), SnapshotError> {
         let what = "client replay state";
-        for id in input.ids(slots.all().len())? {
-            pool.bill(slots.tcb(id).ok_or_else(|| input.invalid(what, id.into()))?.service);
-            let mut status = Status {
-                coverage: input.one_of(&Coverage::ALL, what)?,
-                losses: input.u8(what)?,
-                probes: input.u8(what)?,
-                failing_over: input.bool(what)?,
-                // Version 10 stores an obsolete flag at this position.
-                differs: input.bool(what)? && !is_legacy,
-                parked: input.bool(what)?,
-                waited_ms: input.bool(what)?.then(|| input.u32(what)).transpose()?,
-                ..Status::default()
-            };
-            if !is_legacy {
-                status.cause =
-                    input.bool(what)?.then(|| input.one_of(ReplayCause::ALL, what)).transpose()?;
-                status.skipping_since = input.option_u64(what)?.map(Instant::from_micros);
-            }
-            let journal =
-                input.bool(what)?.then(|| Journal::restore(pool, is_legacy, input)).transpose()?;
-            self.put(id, Entry { status, journal });
+        pool.bill(slots.tcb(id).ok_or_else(|| input.invalid(what, id.into()))?.service);
+        let mut status = Status {
+            coverage: input.one_of(&Coverage::ALL, what)?,
+            losses: input.u8(what)?,
+            probes: input.u8(what)?,
+            failing_over: input.bool(what)?,
+            // Version 10 stores an obsolete flag at this position.
+            differs: input.bool(what)? && !is_legacy,
+            parked: input.bool(what)?,
+            waited_ms: input.bool(what)?.then(|| input.u32(what)).transpose()?,
+            ..Status::default()
+        };
+        if !is_legacy {
+            status.cause =
+                input.bool(what)?.then(|| input.one_of(ReplayCause::ALL, what)).transpose()?;
+            status.skipping_since = input.option_u64(what)?.map(Instant::from_micros);
         }
+        let journal =
+            input.bool(what)?.then(|| Journal::restore(pool, is_legacy, input)).transpose()?;
+        self.put(id, Entry { status, journal });
         Ok(())
     }
 }

@@ -17,7 +17,7 @@ use engine::settings::{
     PoolMode, Replay, ReplaySettings, ServiceKind, ServiceSettings, SettingsBuilder, StreamLength,
     TcpConfig,
 };
-use engine::shard::Shard;
+use engine::shard::{Restoring, Saving, Shard};
 use engine::snapshot::SnapshotError;
 use engine::time::Instant;
 use engine::wire::Checksums;
@@ -123,9 +123,17 @@ pub fn restore(config: &SettingsBuilder, bytes: &[u8]) -> Result<Shard, Snapshot
     Shard::restore_with(config.clone().build().unwrap(), content(), bytes)
 }
 
-/// Copies a shard through a snapshot.
+/// Copies a shard through a snapshot, and pauses wherever that is possible.
 pub fn copy_of(shard: &Shard, config: &SettingsBuilder) -> Shard {
-    restore(config, &saved(shard)).expect("the snapshot must be valid")
+    let mut bytes = Vec::new();
+    let mut saving = Saving::begin(shard, &mut bytes);
+    while saving.save_slice(shard, 0, &mut bytes) {}
+    assert!(bytes == saved(shard), "slices must not change the snapshot");
+
+    let mut restoring =
+        Restoring::begin_with(config.clone().build().unwrap(), content(), &bytes).unwrap();
+    while restoring.restore_slice(&bytes, 0).expect("the snapshot must be valid") {}
+    restoring.finish(&bytes).unwrap()
 }
 
 pub fn reload(shard: &mut Shard, now: Instant, config: &SettingsBuilder, out: &mut impl Egress) {

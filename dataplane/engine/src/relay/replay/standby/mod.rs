@@ -166,7 +166,7 @@ impl RelayContext<'_> {
     }
 
     /// Recomputes the counts of each pool after a restore or reload.
-    pub(in crate::relay) fn recount_standbys(&mut self) {
+    pub fn recount_standbys(&mut self) {
         self.pools.iter_mut().for_each(|pool| pool.standby = StandbyCounts::default());
         for id in 0..self.slots.all().len() as u32 {
             let pool = self.slots.pool_of(id).and_then(|pool| self.pools.get_mut(pool));

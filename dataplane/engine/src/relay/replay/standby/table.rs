@@ -176,19 +176,22 @@ impl Standbys {
         self.mirror(owner).is_some_and(|mirror| owner == id || has_leg(mirror))
     }
 
-    pub fn save(&self, pool: &Pool, out: &mut Writer<'_>) {
+    pub fn save_ids(&self, out: &mut Writer<'_>) {
         out.u32(self.live().count() as u32);
         self.live().for_each(|(id, _)| out.u32(id));
-        for (_, Entry { protection, mirror, .. }) in self.live() {
-            out.bool(protection.is_some());
-            out.bool(protection.is_some_and(Protection::is_protected));
-            protection
-                .and_then(Protection::cause)
-                .into_iter()
-                .for_each(|cause| out.u8(cause as u8));
-            out.bool(mirror.is_some());
-            mirror.iter().for_each(|mirror| mirror.save(pool, out));
+    }
+
+    pub fn save_entry(&self, id: u32, pool: &Pool, out: &mut Writer<'_>) {
+        let Some(Entry { protection, mirror, .. }) = self.entries.get(id as usize) else { return };
+        if protection.is_none() && mirror.is_none() {
+            return;
         }
+
+        out.bool(protection.is_some());
+        out.bool(protection.is_some_and(Protection::is_protected));
+        protection.and_then(Protection::cause).into_iter().for_each(|cause| out.u8(cause as u8));
+        out.bool(mirror.is_some());
+        mirror.iter().for_each(|mirror| mirror.save(pool, out));
     }
 
     /// Writes the state of the staleness rule, for the connections in which it differs from the default.
@@ -240,26 +243,23 @@ impl Standbys {
         Ok(())
     }
 
-    /// Restores the entries, after the connections.
-    pub fn restore(
+    /// Restores an entry, after the connections.
+    pub fn restore_entry(
         &mut self,
+        id: u32,
         slots: &Slots,
         pool: &mut Pool,
         input: &mut Reader<'_>,
     ) -> Result<(), SnapshotError> {
         let what = "standby state";
-        for id in input.ids(slots.all().len())? {
-            pool.bill(slots.tcb(id).ok_or_else(|| input.invalid(what, id.into()))?.service);
-            let protection = match (input.bool(what)?, input.bool(what)?) {
-                (false, _) => None,
-                (true, true) => Some(Protection::Protected),
-                (true, false) => {
-                    Some(Protection::Unprotected(input.one_of(ReplayCause::ALL, what)?))
-                }
-            };
-            let mirror = input.bool(what)?.then(|| Mirror::restore(pool, input)).transpose()?;
-            *self.entry(id) = Entry { protection, mirror, twin: None };
-        }
+        pool.bill(slots.tcb(id).ok_or_else(|| input.invalid(what, id.into()))?.service);
+        let protection = match (input.bool(what)?, input.bool(what)?) {
+            (false, _) => None,
+            (true, true) => Some(Protection::Protected),
+            (true, false) => Some(Protection::Unprotected(input.one_of(ReplayCause::ALL, what)?)),
+        };
+        let mirror = input.bool(what)?.then(|| Mirror::restore(pool, input)).transpose()?;
+        *self.entry(id) = Entry { protection, mirror, twin: None };
         Ok(())
     }
 }
