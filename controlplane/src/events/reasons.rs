@@ -101,6 +101,8 @@ pub enum AbortReason {
     Left,
     /// The log overflowed with input received during the transfer.
     LogFull,
+    /// The peer stopped confirming the log while packets were waiting for it.
+    LogUnconfirmed,
     /// A backup is about to be removed, which takes precedence.
     RemovalPending,
 }
@@ -113,6 +115,7 @@ impl AbortReason {
             AbortReason::PathDown => "a path to the peer is down",
             AbortReason::RemovalPending => "a backup must be removed first",
             AbortReason::Left => "the peer did not accept the state",
+            AbortReason::LogUnconfirmed => "the peer did not confirm the log in time",
             AbortReason::LogFull => {
                 "the log overflowed with new client traffic; check that the link is fast enough"
             }

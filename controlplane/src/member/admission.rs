@@ -112,6 +112,12 @@ impl<R: Register> Member<R> {
             self.abort_admission(now_us, partner, reason);
             return;
         }
+        // Clients now wait for this peer, so it has the same deadline as a backup.
+        if gated && self.log_overdue_us(now_us, partner, report).is_some() {
+            self.abort_admission(now_us, partner, AbortReason::LogUnconfirmed);
+            return;
+        }
+
         let restored = self.has_restored(partner);
         match report.transfer {
             Transfer::Complete if restored && !gated => {

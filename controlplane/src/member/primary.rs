@@ -133,11 +133,22 @@ impl<R: Register> Member<R> {
             return Some(Removal::LinkSilent);
         }
 
+        self.log_overdue_us(now_us, partner, report)
+            .map(|for_us| Removal::LogUnconfirmed { for_us })
+    }
+
+    /// Returns how long the log has waited for `partner`, if that exceeds the timeout.
+    pub(super) fn log_overdue_us(
+        &self,
+        now_us: u64,
+        partner: Partner,
+        report: &Report,
+    ) -> Option<u64> {
         // The partner is not blamed for a local stall, or for the time before the current phase.
         let waiting_since_us = report.unconfirmed_since_us[partner.index.as_usize()]?;
         let since_us = waiting_since_us.max(self.peers.stall_end_us()).max(self.phase_since_us);
         let for_us = now_us.saturating_sub(since_us.max(partner.since_us));
-        (for_us > peer.link_timeout_us()).then_some(Removal::LogUnconfirmed { for_us })
+        (for_us > self.peers[partner.index].link_timeout_us()).then_some(for_us)
     }
 
     /// Returns whether `beat` shows that `partner` is no longer a backup, or wants to be removed.

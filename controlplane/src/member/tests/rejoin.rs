@@ -135,6 +135,16 @@ fn gate_opens_again_when_the_joining_node_dies() {
 }
 
 #[test]
+fn gate_opens_again_when_the_joining_node_stops_confirming() {
+    let mut pair = with_transferred_state();
+    pair.reports[1].unconfirmed_since_us[0] = Some(pair.now_us);
+    pair.run_ms(45);
+    assert_eq!(pair.role(1), CONFIRMED);
+    pair.run_ms(15);
+    assert_eq!((pair.role(1), pair.log(1)), (OPEN, None));
+}
+
+#[test]
 fn join_retry_uses_new_epoch_after_backoff() {
     let mut pair = with_restarted_node();
     let first = pair.log(1).unwrap().epoch;
