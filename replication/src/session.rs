@@ -259,6 +259,18 @@ impl Session {
         self.sender.confirmed()
     }
 
+    /// Returns the number of log bytes that the peer has confirmed since the session was opened.
+    #[must_use]
+    pub fn confirmed_bytes(&self) -> u64 {
+        self.sender.confirmed_bytes()
+    }
+
+    /// Returns how much of the send window is in use, from 0 to 100.
+    #[must_use]
+    pub fn window_percent(&self) -> usize {
+        self.sender.window_percent()
+    }
+
     #[must_use]
     pub fn all_confirmed(&self) -> bool {
         self.confirmed().next() == self.position()

@@ -8,12 +8,15 @@
 //! The first chunk marks the point in the log at which the snapshot was taken. The snapshot does not include the effect
 //! of that shard's later records.
 
+use std::collections::VecDeque;
 use std::mem;
 
 /// The maximum number of snapshot bytes per chunk. It is small so that chunks do not delay other log records.
 pub const CHUNK_BYTES: usize = 16 << 10;
 pub const OFFSET_BYTES: usize = 8;
 pub const END_BYTES: usize = 8 + blake3::OUT_LEN;
+/// The size up to which a buffer may be copied in order to grow.
+const MAX_COPIED_BYTES: usize = 1 << 20;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum SnapshotRejected {
@@ -29,35 +32,44 @@ pub enum SnapshotRejected {
     Corrupted,
 }
 
-/// Splits an outgoing snapshot into chunks. The buffer is reused for the next snapshot.
+/// Splits an outgoing snapshot into chunks. It holds the snapshot as separate slices, because
+/// growing or freeing one large buffer would stall the caller.
 #[derive(Debug, Default)]
 pub struct SnapshotChunker {
-    bytes: Vec<u8>,
+    slices: VecDeque<Vec<u8>>,
+    /// The position of the next chunk in the first slice, and in the snapshot.
+    slice_offset: usize,
     offset: usize,
     hasher: blake3::Hasher,
 }
 
 impl SnapshotChunker {
-    /// Starts a new snapshot. `write` must append its contents to the empty vector that it is given.
-    pub fn begin(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
-        self.bytes.clear();
-        write(&mut self.bytes);
-        self.offset = 0;
-        self.hasher.reset();
+    /// Adds the next slice of the snapshot.
+    pub fn push(&mut self, slice: Vec<u8>) {
+        if !slice.is_empty() {
+            self.slices.push_back(slice);
+        }
     }
 
-    /// Returns the encoded offset and the data of the next chunk, or `None` if only the end record remains.
+    /// Returns the encoded offset and the data of the next chunk, or `None` if all slices have been sent.
     #[must_use]
     pub fn next(&self) -> Option<([u8; OFFSET_BYTES], &[u8])> {
-        let rest = self.bytes.get(self.offset..).filter(|rest| !rest.is_empty())?;
+        let rest = &self.slices.front()?[self.slice_offset..];
         Some(((self.offset as u64).to_le_bytes(), &rest[..rest.len().min(CHUNK_BYTES)]))
     }
 
     /// Advances past the chunk returned by [`next`](Self::next). Call this after appending that chunk to the log.
     pub fn advance(&mut self) {
-        let end = self.bytes.len().min(self.offset + CHUNK_BYTES);
-        self.hasher.update(&self.bytes[self.offset..end]);
-        self.offset = end;
+        let Some(slice) = self.slices.front() else { return };
+        let end = slice.len().min(self.slice_offset + CHUNK_BYTES);
+        self.hasher.update(&slice[self.slice_offset..end]);
+        self.offset += end - self.slice_offset;
+        self.slice_offset = end;
+
+        if end == slice.len() {
+            self.slices.pop_front();
+            self.slice_offset = 0;
+        }
     }
 
     /// Returns the body of the end record. Call this after all chunks have been appended.
@@ -68,16 +80,16 @@ impl SnapshotChunker {
         body[8..].copy_from_slice(self.hasher.finalize().as_bytes());
         body
     }
+}
 
-    #[must_use]
-    pub fn len(&self) -> usize {
-        self.bytes.len()
+/// Appends to a buffer that may grow to `limit` bytes. A large buffer reserves address space for all
+/// of them, because an allocator that wipes freed memory would copy it at each doubling.
+pub fn append_in_place(buffer: &mut Vec<u8>, bytes: &[u8], limit: usize) {
+    if buffer.len() + bytes.len() > buffer.capacity().max(MAX_COPIED_BYTES) {
+        // If the kernel refuses to overcommit, the buffer grows as usual.
+        let _ = buffer.try_reserve_exact(limit.saturating_sub(buffer.len()));
     }
-
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.bytes.is_empty()
-    }
+    buffer.extend_from_slice(bytes);
 }
 
 #[derive(Debug, Default)]
@@ -101,7 +113,7 @@ impl SnapshotAssembler {
         if limit - self.bytes.len() < bytes.len() {
             return Err(SnapshotRejected::TooLong { limit });
         }
-        self.bytes.extend_from_slice(bytes);
+        append_in_place(&mut self.bytes, bytes, limit);
         self.hasher.update(bytes);
         Ok(())
     }
@@ -135,7 +147,10 @@ mod tests {
 
     fn bodies(snapshot: &[u8]) -> (Vec<Vec<u8>>, [u8; END_BYTES]) {
         let mut chunker = SnapshotChunker::default();
-        chunker.begin(|out| out.extend_from_slice(snapshot));
+        for slice in snapshot.chunks(CHUNK_BYTES * 3 / 2) {
+            chunker.push(slice.to_vec());
+            chunker.push(Vec::new());
+        }
         let mut bodies = Vec::new();
         while let Some((offset, bytes)) = chunker.next() {
             bodies.push([&offset[..], bytes].concat());
@@ -188,13 +203,12 @@ mod tests {
     }
 
     #[test]
-    fn chunker_is_reusable_for_the_next_snapshot() {
-        let mut chunker = SnapshotChunker::default();
-        chunker.begin(|out| out.extend_from_slice(&[1; 100]));
-        chunker.advance();
-        chunker.begin(|out| out.extend_from_slice(&[2; 50]));
-        let (offset, bytes) = chunker.next().expect("the snapshot has one chunk");
-        assert_eq!((u64::from_le_bytes(offset), bytes), (0, &[2; 50][..]));
-        assert_eq!(chunker.len(), 50);
+    fn large_buffer_grows_only_once() {
+        let limit = 64 * MAX_COPIED_BYTES;
+        let mut buffer = Vec::new();
+        append_in_place(&mut buffer, &vec![0; MAX_COPIED_BYTES], limit);
+        assert!(buffer.capacity() < limit);
+        append_in_place(&mut buffer, &[0], limit);
+        assert_eq!(buffer.capacity(), limit);
     }
 }

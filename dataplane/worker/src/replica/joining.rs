@@ -7,7 +7,7 @@
 use engine::shard::{Restoring, Shard};
 use engine::snapshot::SnapshotError;
 use replication::record::{Records, header};
-use replication::snapshot::SnapshotAssembler;
+use replication::snapshot::{SnapshotAssembler, append_in_place};
 use replication::{BatchNumber, Record, RecordKind};
 
 use crate::config::GroupConfig;
@@ -17,14 +17,13 @@ use crate::mailbox::Mailbox;
 use crate::nic::Frame;
 
 use super::apply::{Fault, apply_record};
+use super::budget::SNAPSHOT_BYTES_PER_ITERATION;
 use super::log::channel::Channel;
 use super::shards::Shards;
 
 /// Maximum number of records processed per iteration, so that confirmations and heartbeats are not delayed.
 const RECORDS_PER_ITERATION: u64 = 128;
 
-/// Number of connections restored per shard and iteration. This takes roughly 100 µs.
-const SLOTS_PER_ITERATION: u32 = 64;
 /// Maximum size in bytes of a snapshot, and of the log that is buffered until the snapshot is restored.
 const MAX_BYTES: usize = 1 << 30;
 
@@ -192,15 +191,15 @@ impl IncomingShard {
         if MAX_BYTES - self.backlog.len() < header.len() + record.body.len() {
             return Err(RefusedRecord::BacklogFull);
         }
-        self.backlog.extend_from_slice(&header);
-        self.backlog.extend_from_slice(record.body);
+        append_in_place(&mut self.backlog, &header, MAX_BYTES);
+        append_in_place(&mut self.backlog, record.body, MAX_BYTES);
         Ok(())
     }
 
     /// Restores the next part of the snapshot. Returns the shard once it is complete.
     fn restore(&mut self) -> Result<Option<Shard>, SnapshotError> {
         let State::Restoring { bytes, restoring } = &mut self.state else { return Ok(None) };
-        if restoring.advance(bytes, SLOTS_PER_ITERATION)? {
+        if restoring.restore_slice(bytes, SNAPSHOT_BYTES_PER_ITERATION)? {
             return Ok(None);
         }
         let restored = std::mem::replace(&mut self.state, State::CatchingUp);

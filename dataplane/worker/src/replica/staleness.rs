@@ -79,7 +79,7 @@ impl<N: Nic> Replica<N> {
             while let Some((backend, staleness)) = self.missing_mark(index) {
                 if !self.log_and_step(index, now, Input::Staleness(backend, staleness), io) {
                     self.next_staleness_us = 0;
-                    return;
+                    break;
                 }
             }
         }

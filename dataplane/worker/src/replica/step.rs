@@ -115,6 +115,7 @@ impl<N: Nic> Replica<N> {
     }
 
     /// Returns whether a record fits into the log and, if `may_send` is set, a step's packets into the gate and port.
+    /// A state transfer can also withhold capacity.
     #[inline]
     pub(super) fn has_capacity(
         &self,
@@ -124,6 +125,10 @@ impl<N: Nic> Replica<N> {
         io: &Io<N>,
     ) -> bool {
         let (log, slots, lan) = (&self.log, &self.shards.slots, &io.ports.lan);
+        if log.transfer.as_ref().is_some_and(|transfer| transfer.blocks(index)) {
+            return false;
+        }
+
         let max_packets =
             if may_send { self.config.shard.max_packets_per_step as usize } else { 0 };
         match log.gate.mode() {

@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, reason = "panicking is how a test reports a failure")]
 
 mod blocking;
+mod busy_rejoin;
 mod capture;
 mod checks;
 mod client;

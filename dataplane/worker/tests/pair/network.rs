@@ -31,6 +31,7 @@ pub struct Impairments {
 
 const LAN_DELAY_US: u64 = 250;
 const LINK_DELAY_US: u64 = 20;
+const MAX_LOG_QUEUE_US: u64 = 50_000;
 
 pub type Arrival = Reverse<(u64, u64, Location, Vec<u8>)>;
 
@@ -49,6 +50,9 @@ pub struct Network {
     pub rx_blocked: Option<usize>,
     /// Number of frames sent on each link.
     pub link_frames: [u64; 2],
+    /// The rate of the log in Mbit/s, if it is limited. At 0, the log is lost. Heartbeats are not affected.
+    pub log_mbit: Option<u64>,
+    log_busy_until_us: u64,
     random: Random,
     nodes: usize,
     /// The switch's MAC address table.
@@ -75,6 +79,8 @@ impl Network {
             cut: HashSet::new(),
             rx_blocked: None,
             link_frames: [0; 2],
+            log_mbit: None,
+            log_busy_until_us: 0,
             random: Random(seed),
             nodes,
             mac_table: HashMap::new(),
@@ -105,6 +111,7 @@ impl Network {
         if self.cut.contains(&(link, from)) {
             return;
         }
+        let Some(now_us) = self.departure_us(now_us, frame) else { return };
         for to in (0..self.nodes).filter(|to| *to != from) {
             if self.nodes == 2 || frame[0] & 1 == 1 || frame[..6] == link_mac(link, to) {
                 let location = match link {
@@ -114,6 +121,19 @@ impl Network {
                 self.cross_link(now_us, location, frame.to_vec());
             }
         }
+    }
+
+    /// Applies `log_mbit`. Returns `None` if the frame is dropped.
+    fn departure_us(&mut self, now_us: u64, frame: &[u8]) -> Option<u64> {
+        // Confirmations are shorter, and heartbeats use the control port.
+        let is_log = frame.len() > 200 && frame[36..38] != 7400_u16.to_be_bytes();
+        let Some(mbit) = self.log_mbit.filter(|_| is_log) else { return Some(now_us) };
+        if mbit == 0 || self.log_busy_until_us > now_us + MAX_LOG_QUEUE_US {
+            return None;
+        }
+
+        self.log_busy_until_us = self.log_busy_until_us.max(now_us) + 8 * frame.len() as u64 / mbit;
+        Some(self.log_busy_until_us)
     }
 
     /// Drops a random number of the last frames that `node` sent on the link, as if its NIC had failed before

@@ -7,6 +7,7 @@
 pub(crate) mod channel;
 mod keys;
 mod reader;
+mod throttle;
 pub(super) mod transfer;
 mod watermarks;
 mod writer;

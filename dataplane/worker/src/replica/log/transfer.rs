@@ -2,21 +2,26 @@
 //! each snapshot between two steps of the shard, and from then on also sends that shard's records to the joining node.
 //! The snapshot and the subsequent log together reproduce the shard.
 //!
-//! Packets are not gated on this log until the joining node has the complete state. Snapshot chunks are limited to the
-//! configured rate (`node.handover_mbit`) and always leave space for records. If a record does not fit, the transfer
-//! fails, but nothing else is affected.
+//! A large shard is saved over several iterations, so that heartbeats stay on time. It is not stepped meanwhile.
+//!
+//! Packets are not gated on this log until the joining node has the complete state and has caught up. Snapshot chunks
+//! are limited to the configured rate (`node.handover_mbit`) and always leave space for records, whose rate the
+//! [`Throttle`] limits. If a record still does not fit, the transfer fails, but nothing else is affected.
 
-use engine::shard::Shard;
+use engine::shard::Saving;
 use engine::time::Instant;
 use replication::snapshot::{CHUNK_BYTES, OFFSET_BYTES, SnapshotChunker};
 use replication::{BatchNumber, Lsn, PeerIndex, RecordKind, Session};
 
+use super::throttle::Throttle;
+use crate::replica::budget::SNAPSHOT_BYTES_PER_ITERATION;
+use crate::replica::shards::Slot;
 use crate::revision::Revision;
 
 /// Per-record overhead in the log, in bytes.
 const RECORD_BYTES: usize = replication::record::HEADER_BYTES;
-/// Log space reserved for records, so that snapshot chunks never block a step.
-const RESERVE_BYTES: usize = 512 << 10;
+/// Chunks fill at most this much of the log's window. The rest holds the records while the node is briefly stuck.
+const CHUNK_WINDOW_PERCENT: usize = 40;
 /// Log space that one snapshot chunk occupies, in bytes.
 const CHUNK_COST: usize = RECORD_BYTES + OFFSET_BYTES + CHUNK_BYTES;
 /// Maximum burst after a pause, expressed as a duration at the configured rate.
@@ -29,6 +34,9 @@ pub(crate) struct StateTransfer {
     /// Index of the shard that is being sent, or that will be sent next.
     index: usize,
     in_progress: bool,
+    /// Set until that shard has been saved completely.
+    saving: Option<Saving>,
+    throttle: Throttle,
     bucket: TokenBucket,
     /// The batch that the last record was appended to.
     last: BatchNumber,
@@ -38,29 +46,37 @@ pub(crate) struct StateTransfer {
     failed: bool,
     /// The last LSN whose packets may have been released before the peer's log became required.
     required_after: Option<Lsn>,
-    /// A snapshot was taken in this iteration.
-    saved: bool,
+    /// When the latest snapshot began, until its duration has been reported.
+    paused_since_us: Option<u64>,
 }
 
 impl StateTransfer {
-    pub fn new(to: PeerIndex, now_us: u64, bytes_per_second: u64) -> StateTransfer {
+    pub fn new(
+        to: PeerIndex,
+        now_us: u64,
+        bytes_per_second: u64,
+        throttle: Throttle,
+    ) -> StateTransfer {
         StateTransfer {
             to,
             chunks: SnapshotChunker::default(),
             index: 0,
             in_progress: false,
+            saving: None,
+            throttle,
             bucket: TokenBucket::new(now_us, bytes_per_second),
             last: BatchNumber::START,
             complete: false,
             failed: false,
             required_after: None,
-            saved: false,
+            paused_since_us: None,
         }
     }
 
-    /// Returns whether the peer has confirmed all snapshots and the log that precedes them.
+    /// Returns whether the peer has confirmed all snapshots and the log that precedes them, and has caught up.
     pub fn is_complete(&self, confirmed: BatchNumber) -> bool {
-        !self.failed && self.complete && self.last <= confirmed
+        let has_caught_up = !self.is_catching_up() || !self.throttle.is_lagging();
+        !self.failed && self.complete && self.last <= confirmed && has_caught_up
     }
 
     /// Returns the LSN that the peer must confirm to cover all packets released before its log became required.
@@ -94,14 +110,41 @@ impl StateTransfer {
         self.failed
     }
 
-    /// Fails the transfer because a record of an already transferred shard did not fit into the log. The primary never
-    /// waits for a node that does not have the complete state.
+    /// Fails the transfer, for example because a record of an already transferred shard did not fit into the log.
     pub fn fail(&mut self) {
         self.failed = true;
+        self.saving = None;
     }
 
-    pub fn take_saved(&mut self) -> bool {
-        std::mem::take(&mut self.saved)
+    /// Returns whether the transfer is still running, and the gate does not wait for the peer yet.
+    #[inline]
+    pub fn is_catching_up(&self) -> bool {
+        !self.failed && self.required_after.is_none()
+    }
+
+    #[inline]
+    pub fn throttles(&self) -> bool {
+        self.is_catching_up() && self.throttle.holds_input()
+    }
+
+    /// Returns whether the shard at `index` must not be stepped now.
+    #[inline]
+    pub fn blocks(&self, index: usize) -> bool {
+        let is_being_saved = self.saving.is_some() && index == self.index;
+        is_being_saved || self.throttles()
+    }
+
+    /// Accounts for a record of the shard at `index`.
+    #[inline]
+    pub fn charge(&mut self, index: usize, parts: &[&[u8]]) {
+        if self.is_catching_up() && self.includes(index) {
+            self.throttle.charge(RECORD_BYTES + parts.iter().map(|part| part.len()).sum::<usize>());
+        }
+    }
+
+    /// If a snapshot has been completed since the last call, returns when it began.
+    pub fn take_pause_start_us(&mut self) -> Option<u64> {
+        self.paused_since_us.take_if(|_| self.saving.is_none())
     }
 }
 
@@ -136,17 +179,40 @@ impl TokenBucket {
 }
 
 impl StateTransfer {
-    /// Sends as much as the rate limit and the log space allow, and returns the number of shards completed. Takes at
+    /// Does the work that unblocks the shards: updates the throttle, and saves the next slice of an incomplete
+    /// snapshot. Returns whether there was such a slice.
+    pub fn poll<F>(&mut self, now_us: u64, session: &Session, slots: &[Slot<F>]) -> bool {
+        self.throttle.update(now_us, session);
+
+        let is_saving = self.saving.is_some();
+        if is_saving {
+            // The last connection exceeds the budget.
+            self.save_slice(
+                &slots[self.index],
+                Vec::with_capacity(2 * SNAPSHOT_BYTES_PER_ITERATION),
+            );
+        }
+        is_saving
+    }
+
+    fn save_slice<F>(&mut self, slot: &Slot<F>, mut slice: Vec<u8>) {
+        if let Some(saving) = &mut self.saving
+            && !saving.save_slice(&slot.shard, SNAPSHOT_BYTES_PER_ITERATION, &mut slice)
+        {
+            self.saving = None;
+        }
+        self.chunks.push(slice);
+    }
+
+    /// Sends as much as the rate limit and the log space allow, and returns the number of shards completed. Begins at
     /// most one snapshot per call. `unthrottled` is set once stepping has stopped for a switchover.
     /// Clients are then waiting, so the rate limit does not apply.
-    /// `parts` returns a slot's shard number, its shard, and the flag that requests a step. `target` is the peer's
-    /// configuration if it differs; the transfer fails if a shard does not fit it.
-    pub fn send<S>(
+    /// `target` is the peer's configuration if it differs; the transfer fails if a shard does not fit it.
+    pub fn send<F>(
         &mut self,
         (now_us, now): (u64, Instant),
         session: &mut Session,
-        slots: &mut [S],
-        parts: impl Fn(&mut S) -> (u16, &Shard, &mut bool),
+        slots: &mut [Slot<F>],
         unthrottled: bool,
         target: Option<&Revision>,
     ) -> u64 {
@@ -156,22 +222,21 @@ impl StateTransfer {
         self.bucket.refill(now_us);
 
         let mut completed = 0;
-        let mut took_snapshot = false;
         while !self.failed && self.may_send_chunk(session, unthrottled) {
             let Some(slot) = slots.get_mut(self.index) else {
                 self.complete = true;
                 break;
             };
-            let (shard_number, shard, needs_time_step) = parts(slot);
+            let shard = &slot.shard;
 
             if !self.in_progress {
-                // Taking a snapshot delays all connections of this worker.
-                if took_snapshot {
+                // This iteration has already saved a slice of the previous shard.
+                if self.paused_since_us.is_some() {
                     break;
                 }
                 // Once stepping has stopped for a switchover, a shard's time cannot be updated.
                 if !unthrottled && shard.now() < now {
-                    *needs_time_step = true;
+                    slot.needs_time_step = true;
                     break;
                 }
                 if let Some(target) = target
@@ -181,14 +246,18 @@ impl StateTransfer {
                     break;
                 }
 
-                took_snapshot = true;
-                self.saved = true;
-                let save = if target.is_some() { Shard::save_portable } else { Shard::save };
-                self.chunks.begin(|out| save(shard, out));
+                self.paused_since_us = Some(now_us);
+                let begin = if target.is_some() { Saving::begin_portable } else { Saving::begin };
+                let mut slice = Vec::new();
+                self.saving = Some(begin(shard, &mut slice));
+                self.save_slice(slot, slice);
                 self.in_progress = true;
             }
 
-            self.append_next_record(session, shard_number);
+            if self.saving.is_some() && self.chunks.next().is_none() {
+                break;
+            }
+            self.append_next_record(session, slot.index);
             if !self.in_progress {
                 completed += 1;
             }
@@ -198,7 +267,7 @@ impl StateTransfer {
 
     fn may_send_chunk(&self, session: &Session, unthrottled: bool) -> bool {
         let is_within_rate = unthrottled || self.bucket.bytes >= CHUNK_COST as u64;
-        is_within_rate && session.available_bytes() >= RESERVE_BYTES + CHUNK_COST
+        is_within_rate && session.window_percent() < CHUNK_WINDOW_PERCENT
     }
 
     /// Appends the snapshot's next chunk. If none is left, ends the snapshot and moves on to the
@@ -214,6 +283,7 @@ impl StateTransfer {
             let appended = session.append(shard, RecordKind::SnapshotEnd, &[&self.chunks.end()]);
             let Ok(batch) = appended else { return self.fail() };
             self.last = batch;
+            self.chunks = SnapshotChunker::default();
             self.in_progress = false;
             self.index += 1;
         }

@@ -22,6 +22,7 @@ use crate::replica::input::TIME_BYTES;
 use crate::replica::tap;
 
 use super::channel::Channel;
+use super::throttle::Throttle;
 use super::transfer::StateTransfer;
 use super::{PeerLogs, WorkerLog, is_same};
 
@@ -84,7 +85,9 @@ impl<F: Frame> WorkerLog<F> {
         let was_transferring = is_unchanged && old.is_some_and(|old| old.carries_state);
         if log.carries_state && !was_transferring {
             let rate = io.node.transfer_bytes_per_second;
-            self.transfer = Some(StateTransfer::new(peer, now_us, rate));
+            let logs = u64::from(io.workers) * u64::from(io.ports.lan.local.layout.groups);
+            let throttle = Throttle::new(now_us, logs, io.node.detection_timeout_us);
+            self.transfer = Some(StateTransfer::new(peer, now_us, rate, throttle));
         }
         // No log is required while the gate is open.
         self.set_required(peer, log.required && mode == GateMode::Confirmed, io);
@@ -180,8 +183,8 @@ impl<F: Frame> WorkerLog<F> {
         overflow
     }
 
-    /// Logs an input of the shard at `index`. The required logs must have [space](Self::free_space) for it. A
-    /// joining node never blocks input: if its log is full, the state transfer fails.
+    /// Logs an input of the shard at `index`. The required logs must have [space](Self::free_space) for it. If
+    /// a joining node's log is full, the state transfer fails.
     #[inline]
     pub fn record(
         &mut self,
@@ -194,8 +197,11 @@ impl<F: Frame> WorkerLog<F> {
         let overflow = self.append(index, shard, kind, parts, loan);
         // The input has already been stepped, so continuing would release packets that no backup can reproduce.
         assert!(!overflow.required, "the log must have space for an input that was stepped");
-        if let (true, Some(transfer)) = (overflow.joining, &mut self.transfer) {
-            transfer.fail();
+        if let Some(transfer) = &mut self.transfer {
+            transfer.charge(index, parts);
+            if overflow.joining {
+                transfer.fail();
+            }
         }
         if self.gate.mode() == GateMode::Confirmed {
             self.watermarks.step();
