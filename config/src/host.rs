@@ -137,6 +137,17 @@ fn add_ports(NodeFile { cluster, node, peer, .. }: &mut NodeFile) {
     }
 }
 
+/// Leaves it to the host's qdiscs to limit their queues, as for any routed traffic.
+///
+/// A packet that the fast path redirects counts against the node's socket until the NIC has sent it. With a limit, one
+/// slow class of a qdisc would fill the socket and block all other clients.
+pub fn lift_send_limit(profile: &mut hw_profiles::Profile) {
+    let device = &mut profile.device;
+    for frames in [&mut device.standard].into_iter().chain(&mut device.jumbo) {
+        frames.options.entry("sndbuf".into()).or_insert_with(|| (512 << 20).to_string());
+    }
+}
+
 /// Rejects the features that need direct access to the LAN.
 pub fn cross_check(host: &Host, cluster: &Cluster, check: &mut Checker) {
     let mut reject = |key: &str, reason: &str| {

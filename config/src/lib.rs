@@ -348,7 +348,10 @@ pub fn parse(
     counts::validate(&file).map_err(invalid)?;
     let host = host::expand(&mut file).map_err(invalid)?;
     let base = path.parent().unwrap_or(Path::new(""));
-    let profiles = Profiles::load(&file.node, base, warnings).map_err(invalid)?;
+    let mut profiles = Profiles::load(&file.node, base, warnings).map_err(invalid)?;
+    if host.is_some() {
+        host::lift_send_limit(&mut profiles.lan);
+    }
     let config = validate::validate(&file, host, base, profiles).map_err(invalid)?;
     let about_pools =
         standby::warnings(&config.cluster.pools).chain(pools::warnings(&config.cluster.pools));

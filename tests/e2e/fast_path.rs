@@ -111,6 +111,25 @@ pub fn await_end(lab: &Lab, node: &str, words: &[&str]) {
 }
 
 #[test]
+fn slow_class_of_a_qdisc_does_not_block_other_clients() {
+    let relay = |port| Service::relay(&format!("s{port}"), port).backend("x", "10.77.0.20:9000");
+    let lab = up(&[]).serving(format!("{}{}", relay(1000), relay(1001)));
+    let listener = listen(&lab);
+    let shaped: Vec<_> = (0..150).map(|_| Connection::open(&lab, &listener, SERVICE)).collect();
+    lab.sh_on(
+        "a",
+        "tc qdisc add dev lan0 root handle 1: htb
+        tc class add dev lan0 parent 1: classid 1:1 htb rate 8kbit quantum 1500
+        tc filter add dev lan0 parent 1: protocol ip u32 match ip sport 1000 0xffff flowid 1:1",
+    );
+
+    for connection in &shaped {
+        (&connection.backend).write_all(&[0; 14_000]).unwrap();
+    }
+    Connection::open(&lab, &listener, "10.77.0.100:1001").exchange(100_000, 100_000);
+}
+
+#[test]
 fn offloaded_connections_are_counted_and_logged_exactly() {
     let services = [
         service(1000, "10.77.0.20"),

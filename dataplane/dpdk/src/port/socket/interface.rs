@@ -69,7 +69,8 @@ impl Interface {
         let mut sockets = Vec::new();
         let mut queues = Vec::new();
         for counts in counts {
-            let socket = Arc::new(step(name, "opening a packet socket", Socket::new(counts))?);
+            let socket =
+                Arc::new(step(name, "opening a packet socket", Socket::new(config, counts))?);
             let receiver = Receiver::new(&socket, config, pool, configured);
             let receiver = step(name, "creating the receive ring (framecnt x framesz)", receiver)?;
             step(name, "binding a packet socket", socket.bind(index))?;

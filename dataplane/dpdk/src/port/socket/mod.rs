@@ -22,7 +22,8 @@ pub(super) use interface::Interface;
 pub(super) use receive::Receiver;
 pub(super) use send::{MAX_TAIL_SLICES, Sender};
 
-/// Socket buffer sizes in bytes, for received GSO frames and for outgoing frames.
+/// Socket buffer sizes in bytes, for received GSO frames and for outgoing frames. The device option `sndbuf` overrides
+/// the latter.
 const RECEIVE_BUFFER: c_int = 8 << 20;
 const SEND_BUFFER: c_int = 512 << 10;
 /// Defined in linux/if_packet.h. Kernels before 6.2 accept the flag but ignore it.
@@ -100,7 +101,12 @@ pub(super) fn configure(
 
 impl Socket {
     /// Creates a packet socket, which receives nothing until it is bound.
-    fn new(counts: Arc<Counts>) -> io::Result<Socket> {
+    fn new(config: &PortConfig, counts: Arc<Counts>) -> io::Result<Socket> {
+        let send_buffer = config.option("sndbuf").map_or(Ok(SEND_BUFFER), str::parse);
+        let send_buffer = send_buffer.map_err(|_| {
+            io::Error::other("invalid sndbuf: expected a number of bytes below 2 GiB")
+        })?;
+
         let kind = libc::SOCK_RAW | libc::SOCK_NONBLOCK | libc::SOCK_CLOEXEC;
         // SAFETY: the descriptor was just created, so it has no other owner.
         let fd = unsafe { OwnedFd::from_raw_fd(checked(libc::socket(libc::AF_PACKET, kind, 0))?) };
@@ -109,7 +115,7 @@ impl Socket {
         socket.set(SOL_PACKET, libc::PACKET_IGNORE_OUTGOING, &1)?;
         for (forced, within_limit, bytes) in [
             (libc::SO_RCVBUFFORCE, libc::SO_RCVBUF, RECEIVE_BUFFER),
-            (libc::SO_SNDBUFFORCE, libc::SO_SNDBUF, SEND_BUFFER),
+            (libc::SO_SNDBUFFORCE, libc::SO_SNDBUF, send_buffer),
         ] {
             // In a container, the forced variant may not be permitted.
             socket
