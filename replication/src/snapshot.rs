@@ -7,6 +7,9 @@
 //!
 //! The first chunk marks the point in the log at which the snapshot was taken. The snapshot does not include the effect
 //! of that shard's later records.
+//!
+//! A chunk with less than [`CHUNK_BYTES`] ends a *slice*, which the receiver can restore and free on its own. Releases
+//! up to 0.5.0 send one slice, and concatenate those that they receive.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -15,8 +18,6 @@ use std::mem;
 pub const CHUNK_BYTES: usize = 16 << 10;
 pub const OFFSET_BYTES: usize = 8;
 pub const END_BYTES: usize = 8 + blake3::OUT_LEN;
-/// The size up to which a buffer may be copied in order to grow.
-const MAX_COPIED_BYTES: usize = 1 << 20;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum SnapshotRejected {
@@ -51,6 +52,12 @@ impl SnapshotChunker {
         }
     }
 
+    /// Frees one slice of a snapshot that is no longer needed.
+    #[inline]
+    pub fn discard_slice(&mut self) {
+        self.slices.pop_back();
+    }
+
     /// Returns the encoded offset and the data of the next chunk, or `None` if all slices have been sent.
     #[must_use]
     pub fn next(&self) -> Option<([u8; OFFSET_BYTES], &[u8])> {
@@ -82,19 +89,10 @@ impl SnapshotChunker {
     }
 }
 
-/// Appends to a buffer that may grow to `limit` bytes. A large buffer reserves address space for all
-/// of them, because an allocator that wipes freed memory would copy it at each doubling.
-pub fn append_in_place(buffer: &mut Vec<u8>, bytes: &[u8], limit: usize) {
-    if buffer.len() + bytes.len() > buffer.capacity().max(MAX_COPIED_BYTES) {
-        // If the kernel refuses to overcommit, the buffer grows as usual.
-        let _ = buffer.try_reserve_exact(limit.saturating_sub(buffer.len()));
-    }
-    buffer.extend_from_slice(bytes);
-}
-
 #[derive(Debug, Default)]
 pub struct SnapshotAssembler {
-    bytes: Vec<u8>,
+    slices: VecDeque<Vec<u8>>,
+    len: usize,
     hasher: blake3::Hasher,
 }
 
@@ -106,34 +104,41 @@ impl SnapshotAssembler {
     pub fn add_chunk(&mut self, body: &[u8], limit: usize) -> Result<(), SnapshotRejected> {
         let (offset, bytes) =
             body.split_first_chunk::<OFFSET_BYTES>().ok_or(SnapshotRejected::Truncated)?;
-        let (offset, expected) = (u64::from_le_bytes(*offset), self.bytes.len() as u64);
+        let (offset, expected) = (u64::from_le_bytes(*offset), self.len as u64);
         if offset != expected {
             return Err(SnapshotRejected::OutOfOrder { offset, expected });
         }
-        if limit - self.bytes.len() < bytes.len() {
+        if limit - self.len < bytes.len() {
             return Err(SnapshotRejected::TooLong { limit });
         }
-        append_in_place(&mut self.bytes, bytes, limit);
+
+        match self.slices.back_mut() {
+            Some(slice) if slice.len().is_multiple_of(CHUNK_BYTES) => {
+                slice.extend_from_slice(bytes)
+            }
+            _ => self.slices.push_back(bytes.to_vec()),
+        }
+        self.len += bytes.len();
         self.hasher.update(bytes);
         Ok(())
     }
 
-    /// Verifies the snapshot against the body of the end record, and returns the snapshot.
+    /// Verifies the snapshot against the body of the end record, and returns its slices.
     ///
     /// # Errors
     /// Returns an error if the snapshot is incomplete or corrupted.
-    pub fn end(&mut self, body: &[u8]) -> Result<Vec<u8>, SnapshotRejected> {
-        let SnapshotAssembler { bytes, hasher } = mem::take(self);
+    pub fn end(&mut self, body: &[u8]) -> Result<VecDeque<Vec<u8>>, SnapshotRejected> {
+        let SnapshotAssembler { slices, len, hasher } = mem::take(self);
         let (declared, hash) = body.split_first_chunk::<8>().ok_or(SnapshotRejected::Truncated)?;
         let hash = hash.first_chunk().ok_or(SnapshotRejected::Truncated)?;
-        let (declared, received) = (u64::from_le_bytes(*declared), bytes.len() as u64);
+        let (declared, received) = (u64::from_le_bytes(*declared), len as u64);
         if declared != received {
             return Err(SnapshotRejected::Length { declared, received });
         }
         if hasher.finalize() != blake3::Hash::from_bytes(*hash) {
             return Err(SnapshotRejected::Corrupted);
         }
-        Ok(bytes)
+        Ok(slices)
     }
 }
 
@@ -162,7 +167,7 @@ mod tests {
     fn collect(bodies: &[Vec<u8>], end: &[u8]) -> Result<Vec<u8>, SnapshotRejected> {
         let mut assembler = SnapshotAssembler::default();
         bodies.iter().try_for_each(|body| assembler.add_chunk(body, LIMIT))?;
-        assembler.end(end)
+        Ok(Vec::from(assembler.end(end)?).concat())
     }
 
     proptest! {
@@ -203,12 +208,13 @@ mod tests {
     }
 
     #[test]
-    fn large_buffer_grows_only_once() {
-        let limit = 64 * MAX_COPIED_BYTES;
-        let mut buffer = Vec::new();
-        append_in_place(&mut buffer, &vec![0; MAX_COPIED_BYTES], limit);
-        assert!(buffer.capacity() < limit);
-        append_in_place(&mut buffer, &[0], limit);
-        assert_eq!(buffer.capacity(), limit);
+    fn receiver_finds_the_slices() {
+        let (bodies, end) = bodies(&[7; 3 * CHUNK_BYTES]);
+        let mut assembler = SnapshotAssembler::default();
+        for body in &bodies {
+            assembler.add_chunk(body, LIMIT).unwrap();
+        }
+        let slices = assembler.end(&end).unwrap();
+        assert!(slices.iter().map(Vec::len).eq([CHUNK_BYTES * 3 / 2; 2]));
     }
 }

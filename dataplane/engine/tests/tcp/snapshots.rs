@@ -171,8 +171,9 @@ fn slices_are_limited_by_their_budget() {
 
     let mut restoring =
         Restoring::begin_with(config().build().unwrap(), content(), &bytes).unwrap();
+    let mut slices = [bytes.clone()].into();
     for _ in 0..bytes.len() / BUDGET_BYTES {
-        assert_eq!(restoring.restore_slice(&bytes, BUDGET_BYTES), Ok(true));
+        assert_eq!(restoring.restore_slice(&mut slices, BUDGET_BYTES), Ok(true));
     }
     assert!(saved(&restoring.finish(&bytes).unwrap()) == bytes);
 }

@@ -10,6 +10,7 @@ impl<N: Nic> Replica<N> {
     /// Runs before the steps. Returns whether a shard is being saved.
     #[inline]
     pub(super) fn poll_transfer(&mut self, now_us: u64, io: &mut Io<N>) -> bool {
+        self.log.unsent.discard_slice();
         let WorkerLog { transfer: Some(transfer), channels, .. } = &mut self.log else {
             return false;
         };

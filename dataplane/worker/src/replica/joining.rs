@@ -4,10 +4,12 @@
 //! The attempt fails if a snapshot is corrupted or has a different version or configuration. The digests in the
 //! subsequent log prove that the restored shard is identical to the primary's.
 
+use std::collections::VecDeque;
+
 use engine::shard::{Restoring, Shard};
 use engine::snapshot::SnapshotError;
 use replication::record::{Records, header};
-use replication::snapshot::{SnapshotAssembler, append_in_place};
+use replication::snapshot::SnapshotAssembler;
 use replication::{BatchNumber, Record, RecordKind};
 
 use crate::config::GroupConfig;
@@ -26,6 +28,7 @@ const RECORDS_PER_ITERATION: u64 = 128;
 
 /// Maximum size in bytes of a snapshot, and of the log that is buffered until the snapshot is restored.
 const MAX_BYTES: usize = 1 << 30;
+const BACKLOG_BLOCK_BYTES: usize = 1 << 20;
 
 #[derive(Debug)]
 struct IncomingShard {
@@ -33,9 +36,11 @@ struct IncomingShard {
     /// The time at which the first chunk was processed, which is shortly after the primary took the snapshot.
     started_us: u64,
     state: State,
-    /// The concatenated records that arrived after the snapshot.
-    backlog: Vec<u8>,
-    /// Number of bytes of `backlog` that have been applied.
+    /// The records that arrived after the snapshot, in blocks that are quick to grow and to free.
+    backlog: VecDeque<Vec<u8>>,
+    /// The total size of those blocks.
+    backlog_bytes: usize,
+    /// Number of bytes of the first block that have been applied.
     applied: usize,
 }
 
@@ -43,7 +48,7 @@ struct IncomingShard {
 enum State {
     Collecting(Box<SnapshotAssembler>),
     Restoring {
-        bytes: Vec<u8>,
+        slices: VecDeque<Vec<u8>>,
         restoring: Box<Restoring>,
     },
     /// The shard has been restored, and its backlog is being applied.
@@ -104,7 +109,8 @@ impl IncomingShards {
                     shard: record.shard,
                     started_us: shards.applied_us,
                     state: State::Collecting(collected),
-                    backlog: Vec::new(),
+                    backlog: VecDeque::new(),
+                    backlog_bytes: 0,
                     applied: 0,
                 });
                 Ok(())
@@ -172,39 +178,46 @@ impl IncomingShard {
         if record.kind == RecordKind::SnapshotChunk {
             return collected.add_chunk(record.body, MAX_BYTES).map_err(RefusedRecord::Transfer);
         }
-        let bytes = collected.end(record.body).map_err(RefusedRecord::Transfer)?;
+        let slices = collected.end(record.body).map_err(RefusedRecord::Transfer)?;
         let restoring = Restoring::begin_with(
             context.config.shard.clone(),
             context.config.content.clone(),
-            &bytes,
+            slices.front().ok_or(RefusedRecord::Snapshot)?,
         );
         let restoring = restoring.map_err(RefusedRecord::State)?;
         if restoring.index() != self.shard {
             return Err(RefusedRecord::Snapshot);
         }
-        self.state = State::Restoring { bytes, restoring: Box::new(restoring) };
+        self.state = State::Restoring { slices, restoring: Box::new(restoring) };
         Ok(())
     }
 
     fn push_backlog(&mut self, record: &Record<'_>) -> Result<(), RefusedRecord> {
         let header = header(record.shard, record.kind, record.body.len() as u32);
-        if MAX_BYTES - self.backlog.len() < header.len() + record.body.len() {
+        if MAX_BYTES - self.backlog_bytes < header.len() + record.body.len() {
             return Err(RefusedRecord::BacklogFull);
         }
-        append_in_place(&mut self.backlog, &header, MAX_BYTES);
-        append_in_place(&mut self.backlog, record.body, MAX_BYTES);
+
+        match self.backlog.back_mut() {
+            Some(block) if block.len() < BACKLOG_BLOCK_BYTES => {
+                block.extend_from_slice(&header);
+                block.extend_from_slice(record.body);
+            }
+            _ => self.backlog.push_back([&header[..], record.body].concat()),
+        }
+        self.backlog_bytes += header.len() + record.body.len();
         Ok(())
     }
 
     /// Restores the next part of the snapshot. Returns the shard once it is complete.
     fn restore(&mut self) -> Result<Option<Shard>, SnapshotError> {
-        let State::Restoring { bytes, restoring } = &mut self.state else { return Ok(None) };
-        if restoring.restore_slice(bytes, SNAPSHOT_BYTES_PER_ITERATION)? {
+        let State::Restoring { slices, restoring } = &mut self.state else { return Ok(None) };
+        if restoring.restore_slice(slices, SNAPSHOT_BYTES_PER_ITERATION)? {
             return Ok(None);
         }
         let restored = std::mem::replace(&mut self.state, State::CatchingUp);
-        let State::Restoring { bytes, restoring } = restored else { return Ok(None) };
-        restoring.finish(&bytes).map(Some)
+        let State::Restoring { slices, restoring } = restored else { return Ok(None) };
+        restoring.finish(&slices[0]).map(Some)
     }
 
     fn catch_up<F: Frame>(
@@ -215,7 +228,9 @@ impl IncomingShard {
         if !matches!(self.state, State::CatchingUp) {
             return Ok(());
         }
-        let remaining = Records::new(&self.backlog[self.applied..]);
+        let Some(block) = self.backlog.front() else { return Ok(()) };
+
+        let remaining = Records::new(&block[self.applied..]);
         let mut applied = 0;
         for record in remaining.take(RECORDS_PER_ITERATION as usize).filter_map(Result::ok) {
             if shards.budget.is_spent() {
@@ -226,10 +241,16 @@ impl IncomingShard {
             applied += 1;
         }
         counters.records_applied += applied;
+
+        if self.applied == block.len() {
+            self.backlog_bytes -= self.applied;
+            self.applied = 0;
+            self.backlog.pop_front();
+        }
         Ok(())
     }
 
     fn is_complete(&self) -> bool {
-        matches!(self.state, State::CatchingUp) && self.applied == self.backlog.len()
+        matches!(self.state, State::CatchingUp) && self.backlog.is_empty()
     }
 }

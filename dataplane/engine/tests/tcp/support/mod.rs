@@ -125,15 +125,22 @@ pub fn restore(config: &SettingsBuilder, bytes: &[u8]) -> Result<Shard, Snapshot
 
 /// Copies a shard through a snapshot, and pauses wherever that is possible.
 pub fn copy_of(shard: &Shard, config: &SettingsBuilder) -> Shard {
-    let mut bytes = Vec::new();
-    let mut saving = Saving::begin(shard, &mut bytes);
-    while saving.save_slice(shard, 0, &mut bytes) {}
-    assert!(bytes == saved(shard), "slices must not change the snapshot");
+    let mut slice = Vec::new();
+    let mut saving = Saving::begin(shard, &mut slice);
+    let mut slices = std::collections::VecDeque::new();
+    while saving.save_slice(shard, 0, &mut slice) {
+        slices.push_back(std::mem::take(&mut slice));
+    }
+    slices.push_back(slice);
+    assert!(
+        slices.make_contiguous().concat() == saved(shard),
+        "slices must not change the snapshot"
+    );
 
     let mut restoring =
-        Restoring::begin_with(config.clone().build().unwrap(), content(), &bytes).unwrap();
-    while restoring.restore_slice(&bytes, 0).expect("the snapshot must be valid") {}
-    restoring.finish(&bytes).unwrap()
+        Restoring::begin_with(config.clone().build().unwrap(), content(), &slices[0]).unwrap();
+    while restoring.restore_slice(&mut slices, 0).expect("the snapshot must be valid") {}
+    restoring.finish(&slices[0]).unwrap()
 }
 
 pub fn reload(shard: &mut Shard, now: Instant, config: &SettingsBuilder, out: &mut impl Egress) {

@@ -13,6 +13,7 @@ mod watermarks;
 mod writer;
 
 use replication::loans::MAX_LOANS;
+use replication::snapshot::SnapshotChunker;
 use replication::{
     Directive, Gate, GateMode, KeyRing, LinkSecrets, Loans, Lsn, MAX_PEERS, Nonces, PeerIndex,
     PeerLog, Protection, confirmed_by_all,
@@ -59,6 +60,8 @@ pub(crate) struct WorkerLog<F> {
     pub lsn: Lsn,
     pub watermarks: Watermarks,
     pub transfer: Option<StateTransfer>,
+    /// The rest of an aborted snapshot, which is freed over many iterations.
+    pub unsent: SnapshotChunker,
     /// In routed mode, a confirmation also proves that the kernel no longer forwards the connections that have ended.
     confirms_after_applying: bool,
     /// All packets must pass through the gate, even if it is open, because SYNs are being held.
@@ -103,6 +106,7 @@ impl<F: Frame> WorkerLog<F> {
             lsn: Lsn::START.next(),
             watermarks: Watermarks::new(config.waits_for_majority()),
             transfer: None,
+            unsent: SnapshotChunker::default(),
             confirms_after_applying: node.ingress == Ingress::Routed,
             holds_syns: false,
         }
@@ -202,6 +206,7 @@ impl<F: Frame> WorkerLog<F> {
     pub fn retire(&mut self, recorder: &mut Recorder) {
         self.logs = PeerLogs::default();
         self.tails = PeerLogs::default();
+        self.unsent = SnapshotChunker::default();
         recorder.log_ended(self.group);
         for channel in self.channels.drain(..) {
             channel.retire(&mut self.idle);

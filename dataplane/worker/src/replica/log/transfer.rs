@@ -30,7 +30,7 @@ const BURST_US: u64 = 5_000;
 #[derive(Debug)]
 pub(crate) struct StateTransfer {
     pub to: PeerIndex,
-    chunks: SnapshotChunker,
+    pub(super) chunks: SnapshotChunker,
     /// Index of the shard that is being sent, or that will be sent next.
     index: usize,
     in_progress: bool,

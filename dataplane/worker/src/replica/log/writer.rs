@@ -113,8 +113,8 @@ impl<F: Frame> WorkerLog<F> {
     }
 
     fn retire_peer<N: Nic>(&mut self, peer: PeerIndex, io: &mut Io<N>) {
-        if self.transfer.as_ref().is_some_and(|transfer| transfer.to == peer) {
-            self.transfer = None;
+        if let Some(transfer) = self.transfer.take_if(|transfer| transfer.to == peer) {
+            self.unsent = transfer.chunks;
         }
         if let Some(index) = self.channels.iter().position(|channel| channel.peer == peer) {
             self.channels.swap_remove(index).retire(&mut self.idle);
