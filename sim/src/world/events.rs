@@ -36,6 +36,13 @@ impl World {
         }
     }
 
+    pub(super) fn check_join(&self, index: usize, decision: &Decision) -> CheckResult {
+        if self.plan.joins_must_succeed && matches!(decision, Decision::AdmissionAbandoned { .. }) {
+            return Err(format!("node {index} aborted an undisturbed join: {decision}"));
+        }
+        Ok(())
+    }
+
     pub(super) fn record_crash(&mut self, group: usize, process: &Process) {
         let role = match process.role(group) {
             Role::Spare => "crash of a spare",

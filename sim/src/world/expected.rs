@@ -43,7 +43,10 @@ const EFFECTS: &[(&str, &[&str])] = &[
         "session counters",
         &["bundles_sent", "bundles_lost", "tap_hit_bytes", "tap_miss_bytes", "tap_mismatches"],
     ),
-    ("worker counters", &["segments_gathered", "passed_in", "samples_in"]),
+    (
+        "worker counters",
+        &["segments_gathered", "passed_in", "samples_in", "transfer_throttled_loops"],
+    ),
     ("replay", &["replayed", "diverged", "ranges"]),
     (
         "TLS",

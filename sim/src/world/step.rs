@@ -252,6 +252,7 @@ impl World {
         for decision in &outcome.decisions {
             self.record_decision(index, decision);
             self.check_takeover(index, decision)?;
+            self.check_join(index, decision)?;
             self.check_conversion(index, decision)?;
         }
         self.plan.groups().try_for_each(|group| self.check_node(group, index))?;
