@@ -4,6 +4,7 @@
 use harness::{Lab, VIP};
 use toml::{Table, Value, toml};
 
+use super::relayed::Transport;
 use super::{Size, batch};
 
 /// The pool that `holdfast init` writes.
@@ -32,19 +33,20 @@ pub fn main_backends(size: Size) -> Vec<String> {
 pub fn install(lab: Lab, size: Size, overrides: &[Table]) -> Lab {
     let mut cluster = run_init(&lab, size);
     add_services(&mut cluster);
+    add_relayed_services(&mut cluster, &lab);
     if size.idle_connections > DEFAULT_CLIENTS {
         let limit = size.idle_connections as i64 * 5 / 4;
         cluster.insert("max_connections".into(), limit.into());
     }
     cluster.extend(overrides.iter().flat_map(Table::clone));
 
-    // The lab's name and secret remain, because its witness uses them.
+    // The lab's name and secret remain, because its witness uses them. Its services do not.
     cluster.remove("name");
     cluster.remove("secret");
     let lines: String = cluster.iter().map(|(key, value)| format!("{key} = {value}\n")).collect();
     lab.write("cluster.toml", &lines);
     let edit = format!(
-        "/^secret =/r {}\n/^secret =/,/^\\[node]/{{ /^secret =\\|^\\[node]/!d }}",
+        "/^secret =/r {}\n/^secret =/,/^\\[node]/{{ /^secret =\\|^\\[node]/!d }}\n/^\\[\\[cluster.service/,$d",
         lab.scratch("cluster.toml").display()
     );
     lab.set("LAB_EDIT", edit)
@@ -85,6 +87,27 @@ fn add_services(cluster: &mut Table) {
         // A check of the overloaded port would be right to fail.
         pool.insert("check_port".into(), i64::from(ECHO_PORT).into());
         add_service(cluster, &format!("busy-{port}"), port, pool);
+    }
+}
+
+fn add_relayed_services(cluster: &mut Table, lab: &Lab) {
+    for transport in Transport::ALL {
+        for backend_port in [ECHO_PORT, DOWNLOAD_PORT] {
+            let port = transport.service_port(backend_port);
+            let mut pool = pool_of(&[SPARE], backend_port);
+            pool.insert("forward".into(), false.into());
+            add_service(cluster, &format!("relay-{port}"), port, pool);
+
+            if transport == Transport::Tls {
+                let service = cluster["service"].as_array_mut().unwrap().last_mut().unwrap();
+                let certificate = lab.file("tls/fullchain.pem").display().to_string();
+                let key = lab.file("tls/privkey.pem").display().to_string();
+                service.as_table_mut().unwrap().extend(toml! {
+                    tls_cert_file = certificate
+                    tls_key_file = key
+                });
+            }
+        }
     }
 }
 

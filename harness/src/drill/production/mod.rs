@@ -11,6 +11,7 @@ mod delay;
 mod download;
 mod idle;
 mod overload;
+mod relayed;
 mod site;
 mod socket;
 mod step;
@@ -71,6 +72,8 @@ struct Size {
     /// Each of these opens up to seven connections per second.
     churn_clients: u32,
     bulk_mbit: u64,
+    /// The number of slow relayed downloads, both with and without TLS.
+    slow_downloads: usize,
     /// How long the loads keep running after each step.
     observation_ms: u64,
 }
@@ -82,6 +85,7 @@ impl Size {
         waiting_clients: 200,
         churn_clients: 75,
         bulk_mbit: 20,
+        slow_downloads: 100,
         // Default health checks need up to 8 s to mark a backend as down.
         observation_ms: 10_000,
     };
@@ -91,6 +95,7 @@ impl Size {
         waiting_clients: 40,
         churn_clients: 12,
         bulk_mbit: 2,
+        slow_downloads: 3,
         observation_ms: 200,
     };
 }
@@ -188,6 +193,7 @@ fn start_loads(site: &Site, outcome: &mut Outcome) -> Vec<Box<dyn Load>> {
         Box::new(idle),
         Box::new(writer),
         Box::new(download::Download::start(site)),
+        Box::new(relayed::Relayed::start(site)),
         Box::new(active::Active::uploading(site)),
         Box::new(active::Active::lasting(site)),
         Box::new(active::Active::churning(site)),

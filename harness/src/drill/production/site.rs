@@ -44,7 +44,7 @@ impl Site {
             Mode::Host => "host",
             Mode::Appliance => "af_packet",
         };
-        let lab = Lab::up_with(&["--vdev", device, "--register", "raft", "--backend"]);
+        let lab = Lab::up_with(&["--vdev", device, "--register", "raft", "--backend", "--tls"]);
         let lab = config::install(lab, size, overrides).set("LAB_GATEWAY", format!("'{ROUTER}'"));
 
         add_distant_host(&lab);
