@@ -87,7 +87,8 @@ impl RelayContext<'_> {
         // A closed source is about to be removed, so its data must be moved regardless of the limit.
         let min_limit = sizing::min_send_limit(context.service(target), context.shared.revision);
         let takes_all = is_closed || target.send.len() + source.recv.len() as u64 <= min_limit;
-        let space = if takes_all { u64::MAX } else { sizing::send_room(target, &context) };
+        let limit = if takes_all { u64::MAX } else { sizing::send_limit(target, &context) };
+        let space = limit.saturating_sub(target.send.len());
         let buffers = &mut context.shared.buffers;
         let moved = target.send.take_blocks(buffers, &mut source.recv, space);
 
@@ -95,7 +96,7 @@ impl RelayContext<'_> {
         let sends_fin = source.has(TcbFlags::INPUT_ENDED) && source.recv.is_empty();
         target.set_to(TcbFlags::CLOSING, sends_fin);
         if moved > 0 {
-            sizing::on_relayed(source, &mut context, moved, |cx| sizing::send_room(target, cx));
+            sizing::on_relayed(source, &mut context, moved, |cx| sizing::demand(target, cx));
             sizing::prepare_for_response(target, source, &context);
         }
         if moved == 0 && !sends_fin {

@@ -7,8 +7,9 @@
 //!            '------------ source ------------'   '- target -'
 //! ```
 //!
-//! - The send queue takes only what the receiver's window and the congestion window will admit soon.
-//! - The receive window is the free space in that queue, plus a multiple of the bandwidth-delay product. The bandwidth
+//! - The send queue takes only what the receiver's window and the congestion window will admit soon, unless the
+//!   shard has [`spare`] memory.
+//! - The receive window is the target's [`demand`], plus a multiple of the bandwidth-delay product. The bandwidth
 //!   is the rate at which the target has taken data, so a slow receiver gets little data ahead of time.
 //! - Neither exceeds the [`fair_share`], which falls as the shard's memory fills.
 //!
@@ -36,6 +37,7 @@ const MIN_WINDOW_BYTES: u32 = 8 << 10;
 const INITIAL_WINDOW_BYTES: u32 = 16 << 10;
 /// Data moves in whole blocks, so a send queue needs a second one to stay ahead of the window.
 const MIN_SEND_BYTES: u32 = 2 * BLOCK_BYTES as u32;
+const MAX_SPARE_BYTES: u64 = 512 << 10;
 /// A receive queue of this size holds any message head that a relay waits for.
 const MIN_HOARD_BYTES: usize = 32 << 10;
 
@@ -77,6 +79,26 @@ pub(crate) fn begin(tcb: &mut Tcb, cx: &Context<'_>) {
 /// Returns the number of bytes that a leg's send queue may hold now.
 #[inline]
 pub(crate) fn send_limit(target: &Tcb, cx: &Context<'_>) -> u64 {
+    let needed = needed_queue(target, cx);
+    if sizes_send_queue(cx.service(target), cx.shared.revision) {
+        needed.max(spare(target, cx))
+    } else {
+        needed
+    }
+}
+
+/// Returns how much a send queue may take ahead of its receiver. A sender that aborts discards what the relay has not
+/// taken, and some clients write all requests before they read. This uses only the first sixteenth of the memory.
+#[inline]
+fn spare(target: &Tcb, cx: &Context<'_>) -> u64 {
+    let (free, limit) = cx.shared.buffers.blocks.free_and_limit(target.service.into());
+    let blocks = free.saturating_sub(limit - limit / 16);
+    (u64::from(blocks) * BLOCK_BYTES as u64).min(MAX_SPARE_BYTES)
+}
+
+/// Returns the length of the send queue that keeps a leg's path busy.
+#[inline]
+fn needed_queue(target: &Tcb, cx: &Context<'_>) -> u64 {
     let service = cx.service(target);
     if !sizes_send_queue(service, cx.shared.revision) {
         return service.send_buffer_bytes.into();
@@ -98,10 +120,11 @@ pub(crate) fn min_send_limit(service: &ServiceSettings, revision: u8) -> u64 {
     if is_automatic { MIN_SEND_BYTES } else { service.send_buffer_bytes }.into()
 }
 
-/// Returns the free space in a leg's send queue.
+/// Returns how many more bytes a leg needs to keep its path busy. A window never promises [`spare`] memory, which may
+/// be gone when the data arrives.
 #[inline]
-pub(crate) fn send_room(target: &Tcb, cx: &Context<'_>) -> u64 {
-    send_limit(target, cx).saturating_sub(target.send.len())
+pub(crate) fn demand(target: &Tcb, cx: &Context<'_>) -> u64 {
+    needed_queue(target, cx).saturating_sub(target.send.len())
 }
 
 /// Accounts for `len` bytes that have left a source's receive queue. `room` returns how many more could follow.
@@ -129,7 +152,7 @@ pub(crate) fn on_relayed(
 #[inline]
 pub(crate) fn prepare_for_response(source: &mut Tcb, target: &Tcb, cx: &Context<'_>) {
     if source.sizing.limit < source.rcv_consumed && target.send.is_empty() {
-        let room = u32::try_from(send_room(target, cx)).unwrap_or(u32::MAX);
+        let room = u32::try_from(demand(target, cx)).unwrap_or(u32::MAX);
         source.sizing.limit = source.sizing.limit.max(room);
     }
 }
@@ -147,7 +170,7 @@ pub(crate) fn make_room_for_head(source: &mut Tcb) -> bool {
 
 #[inline(never)]
 fn resize_window(source: &mut Tcb, cx: &Context<'_>, relayed: u32, room: u64) {
-    let ahead = estimate_demand(source, cx, relayed);
+    let ahead = estimate_delivery(source, cx, relayed);
     let ceiling = ceiling(source, cx.service(source).recv_buffer_bytes, cx);
     let allowed = room.saturating_add(ahead.into()).min(ceiling.into()) as u32;
 
@@ -156,7 +179,7 @@ fn resize_window(source: &mut Tcb, cx: &Context<'_>, relayed: u32, room: u64) {
 }
 
 /// Adds `relayed` bytes to the source's moving average, and returns how many the target takes in [`cover_ms`].
-fn estimate_demand(source: &mut Tcb, cx: &Context<'_>, relayed: u32) -> u32 {
+fn estimate_delivery(source: &mut Tcb, cx: &Context<'_>, relayed: u32) -> u32 {
     let cover_ms = cover_ms(source);
     let averaging_ms = cover_ms.max(MIN_AVERAGING_MS);
     let portion =

@@ -112,7 +112,7 @@ impl RelayContext<'_> {
         if consumed > 0 {
             // A catch-up discards its data, so the client's pace does not apply.
             sizing::on_relayed(source, &mut context, consumed, |cx| {
-                if behind { u64::MAX } else { sizing::send_room(target, cx) }
+                if behind { u64::MAX } else { sizing::demand(target, cx) }
             });
         }
         let is_widened = stop == Stop::Drained && sizing::make_room_for_head(source);
@@ -188,7 +188,7 @@ impl RelayContext<'_> {
         let has_more = !source.recv.is_empty();
 
         if moved > 0 {
-            sizing::on_relayed(source, &mut context, moved, |cx| sizing::send_room(target, cx));
+            sizing::on_relayed(source, &mut context, moved, |cx| sizing::demand(target, cx));
             sizing::prepare_for_response(target, source, &context);
             if let Some(counts) = self.counts_of(client, backend) {
                 counts.bytes_to += moved as u64;

@@ -137,12 +137,25 @@ fn buffers_shrink_when_a_fast_client_slows_down() {
     net.run(SECOND_US);
     assert!(held_bytes(&net) > 512 * KB);
 
-    // The client reads in bursts from now on.
+    // The client reads in bursts from now on, and its send queue keeps some spare memory.
     for _ in 0..4 {
         pause_readers(&mut net, SECOND_US);
         net.run(SECOND_US);
     }
-    assert!(held_bytes(&net) < 96 * KB, "{} B", held_bytes(&net));
+    let unread: u64 = net.relay.connections(0).map(|leg| leg.recv_queue).sum();
+    assert!(unread < 96 * KB, "{unread} B");
+}
+
+#[test]
+fn spare_memory_takes_a_response_before_its_backend_resets() {
+    let mut net = network(config(), NEAR_US, NEAR_US);
+    let paused = Exchange { client_reads_at: 3 * SECOND_US, ..Exchange::new(0, 400 * KB) };
+    net.begin(Exchange { client_waits: true, backend_waits: true, ..paused });
+    net.run(SECOND_US / 4);
+
+    net.send_and_abort(0, false, 0);
+    net.run(5 * SECOND_US);
+    assert_eq!(net.clients[0].received, 400 * KB);
 }
 
 #[test]

@@ -232,7 +232,7 @@ fn client_is_reset_when_no_port_is_free() {
 /// The slow reader's window closes, and the amount of data buffered in the relay stays bounded.
 #[test]
 fn slow_reader_applies_backpressure_to_writer() {
-    let sizings = [(buffering_config(), MB / 2..3 * MB), (relay_config(1), 1..MB / 8)];
+    let sizings = [(buffering_config(), MB / 2..3 * MB), (relay_config(1), 1..MB / 2)];
     let links = [Quality::perfect(1_000), bad_link()];
     for ((config, expected), quality) in
         sizings.iter().flat_map(|sizing| links.map(|link| (sizing, link)))

@@ -17,7 +17,7 @@ impl RelayContext<'_> {
     /// Moves a backend's received data to the comparison, and detaches its leg if that has closed. Returns whether
     /// there was any data.
     pub(super) fn collect_output(&mut self, owner: u32, mirror: &mut Mirror, role: Role) -> bool {
-        let room = self.slots.tcb(owner).map_or(0, |tcb| sizing::send_room(tcb, &context!(self)));
+        let room = self.slots.tcb(owner).map_or(0, |tcb| sizing::demand(tcb, &context!(self)));
         let (leg, output) = (&mut mirror.legs[role as usize], mirror.comparison.output(role));
         let Some((id, tcb)) = leg.id.and_then(|id| Some((id, self.slots.tcb_mut(id)?))) else {
             return false;
@@ -168,7 +168,7 @@ impl RelayContext<'_> {
             }
             source.recv.peek(&buffers.blocks, 0, &mut block[..len]);
             moved += target.send.take_blocks(buffers, &mut source.recv, len as u64);
-            sizing::on_relayed(source, &mut context, len, |cx| sizing::send_room(target, cx));
+            sizing::on_relayed(source, &mut context, len, |cx| sizing::demand(target, cx));
             let buffers = &mut context.shared.buffers;
             if let Some(standby) = copy.and_then(|id| self.slots.tcb_mut(id)) {
                 standby.send.push_bytes(buffers, &block[..len]);
