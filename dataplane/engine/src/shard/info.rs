@@ -283,15 +283,15 @@ mod tests {
 
     /// Guards against growth of the per-connection state. The smallest capacity tested is that of a default shard.
     #[test]
-    fn idle_connection_uses_at_most_528_bytes() {
-        assert_eq!(size_of::<Option<Slot>>(), 480);
+    fn idle_connection_uses_at_most_536_bytes() {
+        assert_eq!(size_of::<Option<Slot>>(), 488);
         for connections in [7_516, 100_003, 1 << 20] {
             let config =
                 SettingsBuilder { max_connections: connections, ..SettingsBuilder::default() };
             let shard =
                 Shard::with_settings(0, config.build().unwrap(), Arc::new(Content::default()));
             let memory = shard.memory();
-            assert!(memory.bytes_per_connection <= 528, "{memory:?}");
+            assert!(memory.bytes_per_connection <= 536, "{memory:?}");
         }
     }
 }

@@ -341,13 +341,13 @@ fn find_losses(tcb: &mut Tcb, cx: &mut Context<'_>, info: &AckInfo) -> Option<In
             exit_recovery(tcb);
         }
     }
-    if tcb.kicked_at != NEVER && tcb.snd_una.ge(tcb.recovery.point) {
-        tcb.kicked_at = NEVER;
+    if tcb.kicked_at.is_some() && tcb.snd_una.ge(tcb.recovery.point) {
+        tcb.kicked_at = None;
     }
     let mut recheck_at = None;
     // Without SACK, RACK is used only after a takeover, when all previously sent data may have been lost.
     let has_evidence = tcb.sent.sacked > 0 || !tcb.recovery.is_open() || info.acked_retransmission;
-    if has_evidence && (tcb.has(TcbFlags::SACK) || tcb.kicked_at != NEVER) {
+    if has_evidence && (tcb.has(TcbFlags::SACK) || tcb.kicked_at.is_some()) {
         recheck_at = rack_detect_loss(tcb, cx);
     }
     if !tcb.has(TcbFlags::SACK) {
@@ -419,7 +419,7 @@ fn mark_head_lost(tcb: &mut Tcb, cx: &mut Context<'_>) -> bool {
 
 /// Enters recovery or repair for newly detected losses. `newest` is the send time of the latest lost segment.
 fn enter_recovery(tcb: &mut Tcb, cx: &mut Context<'_>, newest: Instant) {
-    let before_kick = tcb.kicked_at != NEVER && newest < tcb.kicked_at;
+    let before_kick = tcb.kicked_at.is_some_and(|kicked_at| newest < kicked_at);
     match tcb.recovery.phase {
         Phase::Open if before_kick => {
             tcb.recovery.phase = Phase::Repair;

@@ -50,7 +50,7 @@ fn prepare(tcb: &mut Tcb, cx: &Context<'_>) {
     tcb.unanswered = 0;
     tcb.rack.clear_probe();
     tcb.clear(TcbFlags::TAIL_PROBE);
-    tcb.kicked_at = cx.now;
+    tcb.kicked_at = Some(cx.now);
     tcb.recovery.point = inherited::next_seq(tcb);
     if tcb.deadlines.retransmit != NEVER {
         tcb.deadlines.retransmit = cx.now.plus_us(tcb.rtt.rto_us(&cx.config.tcp));

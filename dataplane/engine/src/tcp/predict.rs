@@ -82,7 +82,7 @@ fn is_steady_state(tcb: &Tcb) -> bool {
         && tcb.recovery.frto == Frto::Off
         && tcb.recovery.dup_acks == 0
         && tcb.rack.is_idle()
-        && tcb.kicked_at == NEVER
+        && tcb.kicked_at.is_none()
         && tcb.assembler.is_empty()
 }
 

@@ -11,7 +11,7 @@ use crate::tcp::recovery::Recovery;
 use crate::tcp::rto::Rtt;
 use crate::tcp::scoreboard::SentQueue;
 use crate::tcp::tcb::{Tcb, TcbFlags};
-use crate::tcp::timers::{Deadlines, NEVER};
+use crate::tcp::timers::Deadlines;
 use crate::tcp::{Shared, State};
 use crate::time::Instant;
 
@@ -40,7 +40,7 @@ pub(crate) fn save(tcb: &Tcb, shared: &Shared, out: &mut Writer<'_>) {
     for at in [tcb.active_at, tcb.opened_at, tcb.sent_at, tcb.progress_at] {
         out.u64(at.as_micros());
     }
-    out.option_u64((tcb.kicked_at != NEVER).then(|| tcb.kicked_at.as_micros()));
+    out.option_u64(tcb.kicked_at.map(Instant::as_micros));
     out.u64(tcb.bytes_in);
     out.u64(tcb.bytes_out);
     tcb.congestion.save(out);
@@ -134,7 +134,7 @@ fn restore_fields(tcb: &mut Tcb, input: &mut Reader<'_>) -> Result<(), SnapshotE
     tcb.opened_at = at("connection open time")?;
     tcb.sent_at = at("last send time")?;
     tcb.progress_at = at("last progress time")?;
-    tcb.kicked_at = input.option_u64("kick time")?.map_or(NEVER, Instant::from_micros);
+    tcb.kicked_at = input.option_u64("kick time")?.map(Instant::from_micros);
     tcb.bytes_in = input.total("bytes in")?;
     tcb.bytes_out = input.total("bytes out")?;
     Ok(())

@@ -12,7 +12,7 @@ use crate::tcp::rto::Rtt;
 use crate::tcp::scoreboard::SentQueue;
 use crate::tcp::sizing::WindowSizing;
 use crate::tcp::state::State;
-use crate::tcp::timers::{Deadlines, NEVER};
+use crate::tcp::timers::Deadlines;
 use crate::tcp::{ecn, isn};
 use crate::time::Instant;
 use crate::wire::segment::{Segment, ip_header_len};
@@ -196,8 +196,8 @@ pub(crate) struct Tcb {
     pub sent_at: Instant,
     /// The time when data last made progress in either direction.
     pub progress_at: Instant,
-    /// The time of the kick after a takeover, or [`NEVER`]. Earlier segments may never have reached the wire.
-    pub kicked_at: Instant,
+    /// The time of the kick after a takeover. Earlier segments may never have reached the wire.
+    pub kicked_at: Option<Instant>,
     pub bytes_in: u64,
     pub bytes_out: u64,
     pub retransmissions: u32,
@@ -294,7 +294,7 @@ impl Tcb {
             opened_at: now,
             sent_at: now,
             progress_at: now,
-            kicked_at: NEVER,
+            kicked_at: None,
             bytes_in: 0,
             bytes_out: 0,
             retransmissions: 0,
