@@ -1,10 +1,12 @@
-//! The shard's part in the [automatic sizing](crate::tcp::sizing) of buffers: snapshots, rollbacks and reports.
+//! The shard's part in the [automatic sizing](crate::tcp::sizing) of buffers: quotas, reports and snapshots.
 
 use std::sync::Arc;
 
 use super::Shard;
 use crate::snapshot::{Reader, Snapshot, SnapshotError, Writer};
-use crate::tcp::sizing::WindowSizing;
+use crate::tcp::context;
+use crate::tcp::sizing::{self, WindowSizing};
+use crate::tcp::tcb::TcbFlags;
 
 /// A shortage of buffers, which slows down the connections that hold the most.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,6 +29,24 @@ impl Shard {
             service: self.files.current_version(largest as u16),
             is_service_limit: blocks.unused() > blocks.capacity() / 4,
         })
+    }
+
+    /// Returns the [quota](sizing::receive_quota) of a relay's leg if memory is low.
+    #[inline]
+    pub(super) fn receive_quota(&mut self, id: u32) -> Option<usize> {
+        let relay = self.slots.relay(id)?;
+        let source = self.slots.tcb(id)?;
+        if !self.shared.buffers.blocks.is_low(source.service.into()) {
+            return None;
+        }
+        // A client's first bytes may be needed to select its pool, and a detached leg has no receiver.
+        if relay.other().is_none() && (relay.pool().is_none() || relay.is_detached()) {
+            return None;
+        }
+
+        let target = relay.other().and_then(|other| self.slots.tcb(other));
+        let target = target.filter(|target| target.has(TcbFlags::ACCEPTED));
+        Some(sizing::receive_quota(source, target, &context!(self)))
     }
 
     /// Returns all relays to the sizes of revision 1.

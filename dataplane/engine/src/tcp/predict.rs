@@ -17,7 +17,7 @@ use crate::tcp::scoreboard::{Controls, Sent};
 use crate::tcp::stream::{Event, blocks_for, dispatch};
 use crate::tcp::tcb::{Tcb, TcbFlags};
 use crate::tcp::timers::NEVER;
-use crate::tcp::{Context, State, ack, inherited, receive, sizing, transmit};
+use crate::tcp::{Context, State, ack, inherited, receive, transmit};
 use crate::wire::plain::{Fields, Plain, PlainHeader, header_words};
 use crate::wire::segment::Segment;
 use crate::wire::tcp::{Flags, Timestamps};
@@ -159,9 +159,11 @@ fn has_room_for(tcb: &Tcb, cx: &Context<'_>, payload: &[u8]) -> bool {
     if payload.len() as i64 > i64::from(tcb.rcv_adv.distance(tcb.rcv_nxt)) {
         return false;
     }
-    payload.is_empty()
-        || cx.shared.buffers.blocks.free() as usize >= blocks_for(payload.len())
-            && !sizing::is_hoarding(tcb, cx)
+
+    // When memory is low, the general path applies a quota.
+    let blocks = &cx.shared.buffers.blocks;
+    let min_free = blocks_for(payload.len()).max(blocks.allowance() as usize / 4 + 1);
+    payload.is_empty() || blocks.free() as usize >= min_free
 }
 
 /// Handles an ACK for the oldest segment in flight. Equivalent to `ack::process` for this case.

@@ -14,7 +14,7 @@
 //! - Neither exceeds the [`fair_share`], which falls as the shard's memory fills.
 //!
 //! An advertised window cannot be withdrawn (RFC 9293 3.8.6), so the windows together can exceed the memory. If it runs
-//! out, the legs that [hoard](is_hoarding) it lose their segments before any others do.
+//! low, a [`receive_quota`] drops the data that would only wait, so that the other connections keep moving.
 
 use crate::buffer::BLOCK_BYTES;
 use crate::settings::{ServiceKind, ServiceSettings};
@@ -39,7 +39,7 @@ const INITIAL_WINDOW_BYTES: u32 = 16 << 10;
 const MIN_SEND_BYTES: u32 = 2 * BLOCK_BYTES as u32;
 const MAX_SPARE_BYTES: u64 = 512 << 10;
 /// A receive queue of this size holds any message head that a relay waits for.
-const MIN_HOARD_BYTES: usize = 32 << 10;
+const MIN_WAITING_BYTES: u32 = 32 << 10;
 
 /// The round trips that a window covers. Slow start needs two, and queues and loss recovery need the others.
 const ROUND_TRIPS: u32 = 4;
@@ -240,14 +240,25 @@ fn fair_share(leg: &Tcb, cx: &Context<'_>) -> u32 {
     share.min(MAX_BYTES.into()) as u32
 }
 
-/// Returns whether memory is low, and a leg already has more than its share waiting for the target.
-#[inline(always)]
-pub(crate) fn is_hoarding(source: &Tcb, cx: &Context<'_>) -> bool {
-    let blocks = &cx.shared.buffers.blocks;
-    source.recv.len() > MIN_HOARD_BYTES
-        && source.sizing != WindowSizing::OFF
-        && blocks.is_low(source.service.into())
-        && source.recv.len() > fair_share(source, cx) as usize
+/// Returns how many bytes beyond RCV.NXT a source may store while memory is low. `target` is `None` while the client
+/// waits for a backend.
+///
+/// The last sixteenth is kept for data that fits the receiver's window. Otherwise, the clients that a busy backend is
+/// not reading would block those that it is waiting for.
+pub(crate) fn receive_quota(source: &Tcb, target: Option<&Tcb>, cx: &Context<'_>) -> usize {
+    if !sizes_window(source, cx) {
+        return usize::MAX;
+    }
+
+    let deliverable = match target {
+        Some(target) => u64::from(target.snd_wnd).saturating_sub(target.queue_len()) as usize,
+        // A short request should not need a retransmission.
+        None => BLOCK_BYTES,
+    };
+    let (free, limit) = cx.shared.buffers.blocks.free_and_limit(source.service.into());
+    let may_wait =
+        if free > limit / 16 { fair_share(source, cx).max(MIN_WAITING_BYTES) } else { 0 };
+    (deliverable + may_wait as usize).saturating_sub(source.recv.len())
 }
 
 #[inline]

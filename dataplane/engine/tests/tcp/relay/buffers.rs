@@ -203,6 +203,24 @@ fn stalled_uploads_lose_segments_before_other_clients_do() {
 }
 
 #[test]
+fn upload_that_the_backend_reads_passes_those_that_fill_the_memory() {
+    let small = config().with(|config| config.pool_blocks = 512);
+    let mut net = network(small, NEAR_US, NEAR_US);
+    net.set_application_buffers(128 << 10, 16 << 10);
+    let unread = Exchange { backend_reads_at: 10 * SECOND_US, ..Exchange::new(100 * KB, 0) };
+    net.begin_many(200, unread);
+    net.run(3 * SECOND_US);
+    assert!(held_bytes(&net) > MB * 7 / 8);
+
+    let read = net.begin(Exchange::new(MB, 0));
+    net.run(3 * SECOND_US);
+    assert!(net.accepted(read).peer_closed, "{:?}", net.accepted(read));
+
+    finish(&mut net, 120 * SECOND_US);
+    net.assert_empty();
+}
+
+#[test]
 fn transfers_continue_through_changes_of_the_revision() {
     let mut net = network(config(), FAR_US / 5, NEAR_US);
     net.begin(Exchange::new(8 * MB, 8 * MB));
