@@ -257,7 +257,7 @@ pub struct Report {
     pub networks: Outcomes,
     /// The results of this node's own health checks.
     pub checks: Outcomes,
-    /// A cold start should wait, because a backend without a result would get clients.
+    /// A cold start should wait, because a backend has no result yet, or the host has not probed the VIPs.
     pub awaits_checks: bool,
     /// In routed mode, whether the kernel's fast path has a lease.
     pub forwards: bool,

@@ -405,6 +405,14 @@ fn cold_start_waits_for_a_host_with_the_vip_but_not_for_a_bridges_cache() {
     wait_for("the conflict", 20, || lab.log("a").contains("address_conflict"));
     elapse(3_000);
     assert!(!lab.node("a").serving);
+
+    // A stalled agent reports no conflict, because it does not probe.
+    let agent = lab.sh(&format!("pgrep -P {}", lab.pid("a").unwrap()));
+    lab.sh(&format!("kill -STOP {agent}"));
+    elapse(2_000);
+    lab.sh(&format!("kill -CONT {agent}"));
+    assert!(!lab.log("b").contains("became_backup"));
+
     lab.sh_on("backend", "ip address del $VIP/24 dev lan0");
     wait_for("a node to serve", 20, || lab.node("a").serving);
 }

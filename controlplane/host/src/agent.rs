@@ -25,6 +25,8 @@ use crate::{
 const PERIOD: Duration = Duration::from_secs(1);
 const FIRST_REPEAT: Duration = Duration::from_millis(15);
 const COLD_PROBE_INTERVAL: Duration = Duration::from_millis(100);
+/// A conflict is proven by a broadcast and a unicast probe, whose replies are read before the third round.
+const COLD_PROBE_ROUNDS: u8 = 3;
 const ACTIVE_PROBE_INTERVAL: Duration = Duration::from_secs(10);
 const RECENT_NEIGHBORS: usize = 2;
 /// Three rounds of the connectivity test must fit the budget.
@@ -69,6 +71,8 @@ struct Agent {
     /// proves a conflict, because a bridge that suppresses ARP and NDP replies to broadcasts from its cache (RFC 9161 3.3).
     responders: BTreeMap<IpAddr, (Mac, bool)>,
     conflict: Option<(IpAddr, [u8; 6])>,
+    /// The rounds of probes since the node requested them, or since the last conflict.
+    quiet_rounds: u8,
     saw_announcement: bool,
     next_period: Instant,
     next_probe: Instant,
@@ -112,6 +116,7 @@ impl Agent {
             test: None,
             responders: BTreeMap::new(),
             conflict: None,
+            quiet_rounds: 0,
             next_period: now,
             next_probe: now,
         })
@@ -418,6 +423,7 @@ impl Agent {
     fn probe_vips(&mut self, now: Instant) {
         let Some(interval) = self.probe_interval() else { return };
         self.next_probe = now + interval;
+        self.quiet_rounds = self.quiet_rounds.saturating_add(1);
 
         // A responder is forgotten unless it replies to each unicast probe.
         self.responders.retain(|_, (_, has_replied)| std::mem::take(has_replied));
@@ -441,6 +447,10 @@ impl Agent {
     }
 
     fn take_status(&mut self) -> Status {
+        if self.conflict.is_some() || !self.request.probes_vips {
+            self.quiet_rounds = 0;
+        }
+
         let has_carrier =
             self.vips().filter(|(_, on)| on.has_carrier).count() == self.plan.vips.len();
         let is_configured = self.topology.owner_of(self.plan.address).is_some();
@@ -455,6 +465,7 @@ impl Agent {
                 .as_ref()
                 .and_then(|test| test.result(has_gateway, has_carrier && is_configured)),
             conflict: self.conflict.take(),
+            are_vips_unused: self.quiet_rounds >= COLD_PROBE_ROUNDS,
             saw_announcement: std::mem::take(&mut self.saw_announcement),
         }
     }

@@ -68,7 +68,12 @@ impl LeaseClient {
         emit: &mut impl FnMut(Path, PeerIndex, &[u8]),
     ) -> Directive {
         let served_elsewhere_us = self.served_elsewhere_us.max(report.served_elsewhere_us);
-        let mut directive = node.poll(now_us, 0, &Report { served_elsewhere_us, ..*report }, emit);
+        // The node's own timer proves nothing while the agent is stalled.
+        let awaits_probes = self.request.probes_vips && !self.status.are_vips_unused;
+        let awaits_checks = report.awaits_checks || awaits_probes;
+        let report = Report { served_elsewhere_us, awaits_checks, ..*report };
+        let mut directive = node.poll(now_us, 0, &report, emit);
+
         let lease = match directive.role {
             Role::Primary(_) if directive.silent => Lease::Lapse,
             Role::Primary(_) => Lease::Renew,
@@ -82,6 +87,7 @@ impl LeaseClient {
         });
         self.change(Request { lease, routes, tests_connectivity, probes_vips, ..self.request });
         self.status.holds_vips &= lease != Lease::Release;
+        self.status.are_vips_unused &= probes_vips;
         self.status.can_redirect &= lease == Lease::Release;
         directive.silent |= lease == Lease::Renew && !self.status.holds_vips;
         directive.forward_to.take_if(|_| routes.is_none() && !self.status.can_redirect);

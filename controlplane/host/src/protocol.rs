@@ -125,6 +125,8 @@ pub struct Status {
     pub is_connected: Option<bool>,
     /// A VIP that another host has claimed since the previous status, and that host's MAC address.
     pub conflict: Option<(IpAddr, [u8; 6])>,
+    /// Whether the probes for a cold start have been sent, and no host has replied.
+    pub are_vips_unused: bool,
     /// Whether another host has announced a VIP since the previous status.
     pub saw_announcement: bool,
 }

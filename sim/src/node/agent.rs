@@ -81,6 +81,7 @@ impl Agent {
                 holds_vips: self.server.is_held(),
                 can_redirect: self.server.can_redirect(),
                 has_carrier: true,
+                are_vips_unused: self.request.probes_vips,
                 is_connected: self.request.tests_connectivity.then_some(!is_unplugged),
                 ..Status::default()
             };
