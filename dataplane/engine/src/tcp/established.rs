@@ -17,7 +17,7 @@ pub(crate) fn try_header_prediction(
 ) -> bool {
     let ack_flag_only = segment.flags.0 & !Flags::PSH.0 == Flags::ACK.0;
     if !ack_flag_only
-        || segment.payload.len() > cx.config.mtu.into()
+        || segment.payload.len() > cx.shared.receive_quota.min(cx.config.mtu.into())
         || segment.congestion_experienced
         || tcb.state != State::Established
         || segment.seq != tcb.rcv_nxt

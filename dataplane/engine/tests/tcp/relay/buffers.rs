@@ -208,9 +208,12 @@ fn upload_that_the_backend_reads_passes_those_that_fill_the_memory() {
     let mut net = network(small, NEAR_US, NEAR_US);
     net.set_application_buffers(128 << 10, 16 << 10);
     let unread = Exchange { backend_reads_at: 10 * SECOND_US, ..Exchange::new(100 * KB, 0) };
-    net.begin_many(200, unread);
-    net.run(3 * SECOND_US);
-    assert!(held_bytes(&net) > MB * 7 / 8);
+    for _ in 0..200 {
+        net.begin(unread);
+        net.run(10_000);
+    }
+    net.run(2 * SECOND_US);
+    assert!((MB * 7 / 8..MB * 31 / 32).contains(&held_bytes(&net)), "{} B", held_bytes(&net));
 
     let read = net.begin(Exchange::new(MB, 0));
     net.run(3 * SECOND_US);
