@@ -57,6 +57,18 @@ fn high_rtt_limits_gso_to_two_segments() {
 }
 
 #[test]
+fn delayed_ack_of_a_full_receiver_does_not_shrink_gso_segments() {
+    let (mut peer, _) = first_window(100);
+    peer.wait(150_000);
+    peer.window = 6_000;
+
+    let ack = peer.packet(ACK, 1, 9_001, &[], Default::default());
+    let mut nic = Nic::default();
+    peer.shard.step(Instant::from_micros(peer.now_us), &[parse(&ack)], &mut nic);
+    assert_eq!(nic.gso_lengths, [5_000]);
+}
+
+#[test]
 fn gso_segment_does_not_delay_later_acks() {
     let mut peer = Peer::established(config(), DISCARD);
     for number in 0..20 {
