@@ -1,4 +1,4 @@
-//! Connection scheduling: the run queue, the timers, and the queue of connections waiting for memory.
+//! Connection scheduling: the run queue, the timers, and the queues of connections that wait for memory or time.
 
 use std::collections::VecDeque;
 
@@ -29,6 +29,8 @@ pub(crate) struct Scheduler {
     polled: usize,
     /// Connections that are waiting for buffers or scoreboard entries.
     starved: VecDeque<u32>,
+    /// Connections that are waiting for a step without other work.
+    slow_readers: VecDeque<u32>,
     wheel: TimerWheel,
 }
 
@@ -36,7 +38,7 @@ impl Scheduler {
     pub fn new(connections: usize) -> Scheduler {
         let queue = || VecDeque::with_capacity(connections);
         let wheel = TimerWheel::with_capacity(connections);
-        Scheduler { run_queue: queue(), polled: 0, starved: queue(), wheel }
+        Scheduler { run_queue: queue(), polled: 0, starved: queue(), slow_readers: queue(), wheel }
     }
 
     pub fn wheel(&self) -> &TimerWheel {
@@ -46,6 +48,11 @@ impl Scheduler {
     #[inline]
     pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
         if self.run_queue.is_empty() { self.wheel.next_deadline() } else { Some(now) }
+    }
+
+    #[inline]
+    pub fn is_idle(&self) -> bool {
+        self.run_queue.is_empty()
     }
 
     pub fn queued(&self) -> impl Iterator<Item = u32> {
@@ -102,16 +109,35 @@ impl Scheduler {
 
     /// Returns the work of [`cancel`](Self::cancel) in the worst case.
     pub fn cancel_cost(&self, slots: &Slots, id: u32) -> u64 {
-        if slots.has(id, TcbFlags::WAITING) { self.starved.len() as u64 } else { 0 }
+        let is_waiting = slots.has(id, TcbFlags::WAITING | TcbFlags::SLOW_READER);
+        if is_waiting { (self.starved.len() + self.slow_readers.len()) as u64 } else { 0 }
     }
 
-    /// Cancels the timer and any wait for memory of a connection that is about to be removed.
+    /// Cancels the timer and any wait of a connection that is about to be removed.
     #[inline]
     pub fn cancel(&mut self, id: u32, tcb: &Tcb) {
         self.wheel.cancel(id);
         if tcb.has(TcbFlags::WAITING) {
             remove(&mut self.starved, id);
         }
+        if tcb.has(TcbFlags::SLOW_READER) {
+            remove(&mut self.slow_readers, id);
+        }
+    }
+
+    #[inline(always)]
+    pub fn has_slow_readers(&self) -> bool {
+        !self.slow_readers.is_empty()
+    }
+
+    pub fn push_slow_reader(&mut self, id: u32, tcb: &mut Tcb) {
+        tcb.set(TcbFlags::SLOW_READER);
+        self.slow_readers.push_back(id);
+    }
+
+    /// The caller must clear the connection's `SLOW_READER` flag.
+    pub fn pop_slow_reader(&mut self) -> Option<u32> {
+        self.slow_readers.pop_front()
     }
 
     #[inline(always)]
@@ -180,6 +206,23 @@ impl Scheduler {
         Ok(())
     }
 
+    pub fn save_slow_readers(&self, out: &mut Writer<'_>) {
+        self.slow_readers.iter().for_each(|&id| out.u32(id));
+    }
+
+    pub fn restore_slow_readers(
+        &mut self,
+        slots: &mut Slots,
+        input: &mut Reader<'_>,
+    ) -> Result<(), SnapshotError> {
+        while input.remaining() > 0 {
+            let id = input.u32("slow reader")?;
+            let tcb = slots.tcb_mut(id).filter(|tcb| !tcb.has(TcbFlags::SLOW_READER));
+            self.push_slow_reader(id, tcb.ok_or_else(|| input.invalid("slow reader", id.into()))?);
+        }
+        Ok(())
+    }
+
     pub fn restore_wheel(
         &mut self,
         capacity: usize,
@@ -191,6 +234,7 @@ impl Scheduler {
     pub fn check(&self, slots: &Slots, now: Instant) -> Result<(), &'static str> {
         ensure(slots.is_list_of(TcbFlags::QUEUED, &self.run_queue), "run queue")?;
         ensure(slots.is_list_of(TcbFlags::WAITING, &self.starved), "starved connection queue")?;
+        ensure(slots.is_list_of(TcbFlags::SLOW_READER, &self.slow_readers), "slow reader queue")?;
         let armed = || slots.live().filter(|(_, tcb)| tcb.deadlines.armed != NEVER);
         let scheduled = armed().all(|(id, _)| self.wheel.deadline(id).is_some());
         ensure(scheduled && self.wheel.len() == armed().count(), "set of armed timers")?;

@@ -20,6 +20,8 @@
 //! - A relay survives while its backend holds the connection only as a SYN cookie.
 //! - The node's own [frame loss](super::frame_loss) extends the connect timeout of a relay.
 //! - A relay [sizes](crate::tcp::sizing) its buffers by what it delivers.
+//! - A relay's [slow readers](super::slow_readers) yield to all other work.
+//! - Delayed ACKs do not reduce the size of GSO segments.
 
 use super::Shard;
 use crate::time::Instant;
@@ -40,6 +42,9 @@ impl Shard {
         if self.revision() >= 2 && revision < 2 {
             self.relays().forget_removed_backends();
             self.end_automatic_sizing();
+            while self.has_slow_readers() {
+                self.resume_slow_reader();
+            }
         }
         self.shared.revision = revision.min(REVISION);
         self.relays().reassign_sources();

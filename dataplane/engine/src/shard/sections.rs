@@ -51,6 +51,8 @@ const FRAME_LOSS: u16 = 16;
 const WINDOWS: u16 = 17;
 /// The section that lists the services whose buffers are fixed at the default sizes.
 const FIXED_BUFFERS: u16 = 18;
+/// The section that holds the queue of [slow readers](super::slow_readers).
+const SLOW_READERS: u16 = 19;
 
 impl Shard {
     pub(super) fn save_sections(&self, out: &mut Writer<'_>) {
@@ -66,6 +68,7 @@ impl Shard {
         save_section(QUEUED, out, |out| self.forwarding.queued.save(out));
         save_section(REMOVED_BACKENDS, out, |out| save_removed(&self.pools, out));
         save_section(WINDOWS, out, |out| self.save_windows(out));
+        save_section(SLOW_READERS, out, |out| self.scheduler.save_slow_readers(out));
         if self.revision() >= 2 {
             save_section(FIXED_BUFFERS, out, |out| self.save_fixed_buffers(out));
         }
@@ -104,6 +107,9 @@ impl Shard {
                 REMOVED_BACKENDS => restore_removed(&mut self.pools, &mut Reader::new(body))?,
                 WINDOWS => self.restore_windows(&mut Reader::new(body))?,
                 FIXED_BUFFERS => self.restore_fixed_buffers(&mut Reader::new(body))?,
+                SLOW_READERS => {
+                    self.scheduler.restore_slow_readers(&mut self.slots, &mut Reader::new(body))?
+                }
                 FRAME_LOSS => {
                     let at_us = Reader::new(body).u64("time of frame loss")?;
                     self.shared.frame_loss_at = Some(Instant::from_micros(at_us));

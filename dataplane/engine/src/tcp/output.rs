@@ -43,14 +43,15 @@ pub(crate) fn run<E: Egress>(
     // Lost segments precede new data, except while F-RTO sends new data to find out whether the
     // timeout was spurious (RFC 5682 2.1).
     let held_back = tcb.sent.lost > 0 && tcb.recovery.frto == Frto::Second;
-    if tcb.sent.lost > 0 && !held_back {
+    let is_waiting = tcb.has(TcbFlags::SLOW_READER);
+    if tcb.sent.lost > 0 && !held_back && !is_waiting {
         more |= retransmit(tcb, cx, egress, quota);
     }
 
     if tcb.has(TcbFlags::SYN_UNACKED) {
         more |= send_syn(tcb, cx, egress, quota);
     } else {
-        let may_send_new_data = tcb.sent.lost == 0 || held_back;
+        let may_send_new_data = (tcb.sent.lost == 0 || held_back) && !is_waiting;
         if may_send_new_data && (tcb.unsent() > 0 || tcb.fin_due()) {
             more |= send_new_data(tcb, cx, egress, quota);
         }
@@ -434,7 +435,11 @@ fn arm_persist(tcb: &mut Tcb, cx: &Context<'_>) {
         && tcb.deadlines.retransmit == NEVER
         && (tcb.unsent() > 0 || tcb.fin_due())
     {
-        tcb.deadlines.retransmit = cx.now.plus_us(tcb.rtt.rto_us(&cx.config.tcp));
+        // A queued reader needs the timer only in an older release, which does not restore the queue.
+        let config = &cx.config.tcp;
+        let is_queued = tcb.has(TcbFlags::SLOW_READER);
+        let timeout_us = if is_queued { config.max_rto_us } else { tcb.rtt.rto_us(config) };
+        tcb.deadlines.retransmit = cx.now.plus_us(timeout_us);
     }
 }
 

@@ -66,6 +66,7 @@ const SLOW_INPUT_FLAGS: TcbFlags = TcbFlags::FIN_AHEAD
 /// Flags that rule out header prediction for output.
 const SLOW_OUTPUT_FLAGS: TcbFlags = SLOW_INPUT_FLAGS
     .union(TcbFlags::KICK)
+    .union(TcbFlags::SLOW_READER)
     .union(TcbFlags::RESET)
     .union(TcbFlags::PROBE)
     .union(TcbFlags::TAIL_PROBE)

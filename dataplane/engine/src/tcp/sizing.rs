@@ -107,7 +107,8 @@ fn needed_queue(target: &Tcb, cx: &Context<'_>) -> u64 {
     // SACKed and lost data stays queued, but does not count against the congestion window.
     let cwnd = target.congestion.cwnd;
     let outside_pipe = target.flight().saturating_sub(target.pipe());
-    let sendable = cwnd.saturating_add(cwnd / 2 + outside_pipe).min(target.snd_wnd);
+    let window = if target.has(TcbFlags::SLOW_READER) { 0 } else { target.snd_wnd };
+    let sendable = cwnd.saturating_add(cwnd / 2 + outside_pipe).min(window);
 
     let allowed = sendable.min(ceiling(target, service.send_buffer_bytes, cx));
     u64::from(allowed) + u64::from(MIN_SEND_BYTES.max(BLOCK_BYTES as u32 + u32::from(target.mss)))

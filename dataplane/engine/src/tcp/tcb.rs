@@ -118,6 +118,8 @@ bitflags::bitflags! {
         const IDLE = 1 << 41;
         /// The peer is a proxy, so the limits per source apply to the client in its header.
         const FROM_PROXY = 1 << 42;
+        /// The connection sends no data until it leaves the queue of slow readers, which a section stores.
+        const SLOW_READER = 1 << 43;
         /// Either flag means that no further data will arrive.
         const INPUT_ENDED = Self::FIN_RECEIVED.bits() | Self::CLOSE_NOTIFIED.bits();
     }

@@ -32,6 +32,7 @@ mod reload;
 mod routed;
 mod scripted;
 mod several;
+mod slow_readers;
 mod switchover;
 mod traffic;
 mod unserved;
