@@ -388,6 +388,18 @@ fn tls_replay_and_standby_survive_their_backend_and_all_faults() {
 }
 
 #[test]
+fn lone_node_probes_many_vips_beside_its_connectivity_test() {
+    let vips: String = (100..108).map(|host| format!("\"10.77.0.{host}/24\", ")).collect();
+    let edit = format!("s|^vip = .*|vip = [{vips}]|");
+    let lab = up(&[]).set("LAB_EDIT", &edit).set("LAB_LONE_START_MS", "5000");
+    // Without an IPv6 gateway, the test has to share the budget for ARP.
+    lab.sh_on("a", "ip -6 route del default");
+
+    lab.run_with(&[("LAB_NO_WAIT", "1")], &["start", "a"]);
+    wait_for("the node to serve alone", 40, || routes_vip(&lab, "a"));
+}
+
+#[test]
 fn cold_start_waits_until_the_vip_is_free() {
     for (options, owner) in
         [(&["--backend"][..], "backend"), (&["--host"], "a"), (&["--host"], "b")]

@@ -354,12 +354,17 @@ impl Agent {
             let targets = test.targets(self.witnesses()).into_iter().map(|(_, address)| address);
             self.paced(test.next_round, targets, reserve.min(MAX_WITNESSES))
         };
+        // The test needs less of the budget, and would starve the probes of a cold start unless they took turns.
+        let has_turn = |test: &&ConnectivityTest| {
+            !self.request.probes_vips || test.next_round < self.next_probe
+        };
+
         Deadlines {
             announcement: self.holding.map(announcement),
             vip_probe: self
                 .probe_interval()
                 .map(|_| self.paced(self.next_probe, vips(), reserve + KERNEL_FRAMES)),
-            test_round: self.test.as_ref().map(round),
+            test_round: self.test.as_ref().filter(has_turn).map(round),
         }
     }
 
