@@ -209,7 +209,7 @@ impl Shard {
     pub fn memory(&self) -> MemoryUse {
         let connections = self.config.max_connections as usize;
         // Each connection needs a slot, entries in the queues and the kick order, a timer, and flow table space.
-        let queues = 4 * size_of::<u32>();
+        let queues = 5 * size_of::<u32>();
         let wheel = self.scheduler.wheel().memory_bytes().div_ceil(connections);
         let table = self.slots.table().memory_bytes().div_ceil(connections);
         let bytes_per_connection = size_of::<Option<Slot>>() + queues + wheel + table;
@@ -283,7 +283,7 @@ mod tests {
 
     /// Guards against growth of the per-connection state. The smallest capacity tested is that of a default shard.
     #[test]
-    fn idle_connection_uses_at_most_536_bytes() {
+    fn idle_connection_uses_at_most_540_bytes() {
         assert_eq!(size_of::<Option<Slot>>(), 488);
         for connections in [7_516, 100_003, 1 << 20] {
             let config =
@@ -291,7 +291,7 @@ mod tests {
             let shard =
                 Shard::with_settings(0, config.build().unwrap(), Arc::new(Content::default()));
             let memory = shard.memory();
-            assert!(memory.bytes_per_connection <= 536, "{memory:?}");
+            assert!(memory.bytes_per_connection <= 540, "{memory:?}");
         }
     }
 }

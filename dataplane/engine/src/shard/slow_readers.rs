@@ -45,7 +45,8 @@ impl Shard {
         let Some((tcb, _)) = self.slots.leg(id) else { return };
         let can_resume = tcb.snd_wnd >= tcb.mss.into() && tcb.unsent() > 0 && tcb.pipe() == 0;
         if can_resume && self.shared.revision >= 2 {
-            tcb.deadlines.retransmit = self.now.plus_us(self.config.tcp.max_rto_us);
+            // The client has read data, so the idle timeout starts anew.
+            tcb.progress_at = self.now;
             self.scheduler.push_slow_reader(id, tcb);
         }
     }

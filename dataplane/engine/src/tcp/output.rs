@@ -435,11 +435,7 @@ fn arm_persist(tcb: &mut Tcb, cx: &Context<'_>) {
         && tcb.deadlines.retransmit == NEVER
         && (tcb.unsent() > 0 || tcb.fin_due())
     {
-        // A queued reader needs the timer only in an older release, which does not restore the queue.
-        let config = &cx.config.tcp;
-        let is_queued = tcb.has(TcbFlags::SLOW_READER);
-        let timeout_us = if is_queued { config.max_rto_us } else { tcb.rtt.rto_us(config) };
-        tcb.deadlines.retransmit = cx.now.plus_us(timeout_us);
+        tcb.deadlines.retransmit = cx.now.plus_us(tcb.rtt.rto_us(&cx.config.tcp));
     }
 }
 

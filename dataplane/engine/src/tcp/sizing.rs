@@ -107,11 +107,16 @@ fn needed_queue(target: &Tcb, cx: &Context<'_>) -> u64 {
     // SACKed and lost data stays queued, but does not count against the congestion window.
     let cwnd = target.congestion.cwnd;
     let outside_pipe = target.flight().saturating_sub(target.pipe());
-    let window = if target.has(TcbFlags::SLOW_READER) { 0 } else { target.snd_wnd };
-    let sendable = cwnd.saturating_add(cwnd / 2 + outside_pipe).min(window);
+    let sendable = cwnd.saturating_add(cwnd / 2 + outside_pipe).min(open_window(target));
 
     let allowed = sendable.min(ceiling(target, service.send_buffer_bytes, cx));
     u64::from(allowed) + u64::from(MIN_SEND_BYTES.max(BLOCK_BYTES as u32 + u32::from(target.mss)))
+}
+
+/// Returns the receiver's window, or 0 while the leg waits in the queue of slow readers.
+#[inline]
+fn open_window(target: &Tcb) -> u32 {
+    if target.has(TcbFlags::SLOW_READER) { 0 } else { target.snd_wnd }
 }
 
 /// Returns a lower bound of [`send_limit`], which depends on neither the connection nor the free memory.
@@ -252,7 +257,7 @@ pub(crate) fn receive_quota(source: &Tcb, target: Option<&Tcb>, cx: &Context<'_>
     }
 
     let deliverable = match target {
-        Some(target) => u64::from(target.snd_wnd).saturating_sub(target.queue_len()) as usize,
+        Some(target) => u64::from(open_window(target)).saturating_sub(target.queue_len()) as usize,
         // A short request should not need a retransmission.
         None => BLOCK_BYTES,
     };
