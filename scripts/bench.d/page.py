@@ -113,7 +113,7 @@ def draw_chart(tables: dict[str, Table]) -> str:
     for index, verdict in enumerate(COLORS):
         x = 12 + index * 80
         shapes += [draw_bar(x, y, 14, verdict), draw_text(x + 20, y, verdict)]
-    note = "Bars to the right mean higher rates or shorter round trips. Logarithmic scale, cut off at 16 times."
+    note = "Bars to the right are better. The scale is logarithmic, and ends at a factor of 16."
     shapes.append(draw_text(WIDTH - 12, y, note, "end"))
 
     return (
