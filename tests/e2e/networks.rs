@@ -203,6 +203,7 @@ fn connections_survive_the_loss_of_each_port() {
 
 #[test]
 fn connections_survive_the_loss_of_each_lacp_member_and_vlan() {
+    let _alone = harness::run_alone();
     let site = on_bond("lacp");
     site.lose_each_member();
     for (test, remaining) in [("networks", 20), ("lan", 30)] {
@@ -214,6 +215,7 @@ fn connections_survive_the_loss_of_each_lacp_member_and_vlan() {
 
 #[test]
 fn connections_survive_the_loss_of_each_active_backup_member() {
+    let _alone = harness::run_alone();
     let site = on_bond("active-backup");
     site.lose_each_member();
     site.crash_and_finish();
