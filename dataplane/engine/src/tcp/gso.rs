@@ -46,7 +46,7 @@ fn sendable(tcb: &Tcb, cx: &Context<'_>, quota: u32) -> u16 {
     let (mss, cwnd) = (u64::from(tcb.mss), tcb.congestion.cwnd);
     let segments = quota.min(cx.shared.sent.available(false));
     let windows = output::usable_window(tcb).min(cwnd.saturating_sub(tcb.pipe()));
-    // A peer that is not reading delays its ACKs, which inflates the smoothed RTT but says nothing about the path.
+    // A peer that is not reading delays its ACKs, which inflates the smoothed RTT although the path is unchanged.
     let is_window_limited = cx.shared.revision >= 2 && tcb.snd_wnd <= MAX_LONG_BYTES.into();
     let rtt_us = if is_window_limited { tcb.rtt.min_us() } else { tcb.rtt.srtt_us() };
     let burst_bytes = u64::from(cwnd) * MAX_BURST_US / u64::from(rtt_us.max(1));
