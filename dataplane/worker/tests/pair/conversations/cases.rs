@@ -291,3 +291,33 @@ fn retransmissions_do_not_keep_a_dead_client_alive() {
     rig.run_ms(7_000);
     assert_eq!(end_reasons(&rig), ["client_silent"]);
 }
+
+#[test]
+fn connection_ends_if_a_reply_to_a_probe_completes_its_close() {
+    let mut rig = connected(&config(PoolMode::Forward, &[BACKEND]));
+    rig.run_ms(3_000);
+    let client = rig.client.numbers();
+    let backend = rig.backend.numbers();
+
+    // Both FINs passed just before the crash, and the last ACK was lost. The client is in TIME-WAIT,
+    // and the backend is in LAST-ACK.
+    let mut has_socket = true;
+    rig.filter = Box::new(move |segment| {
+        let is_client = segment.flow.local.addr == TEST_HOST.into();
+        let (seq, ack) = if is_client { client } else { backend };
+        let reply = |flags, numbers| Some(vec![packet(segment.flow, flags, numbers, &[])]);
+
+        if !is_client && !has_socket {
+            reply(Flags::RST, (segment.ack, SeqNumber(0)))
+        } else if segment.seq != ack + 1 {
+            reply(Flags::ACK, (seq + 1, ack + 1))
+        } else {
+            has_socket &= is_client;
+            Some(Vec::new())
+        }
+    });
+    fail_over(&mut rig, false);
+
+    rig.run_ms(5_000);
+    assert_eq!(end_reasons(&rig), ["closed"]);
+}

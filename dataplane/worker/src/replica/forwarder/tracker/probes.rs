@@ -10,7 +10,7 @@ use engine::shard::{ForwardedView, Shard, Why};
 use super::super::mirror::PASS_US;
 use super::phase::{Open, Opening, Phase, Tick};
 use super::state::State;
-use super::track::{BACKEND, CLIENT, MAX_WINDOW, Reset, Sight, Track, UNKNOWN};
+use super::track::{BACKEND, CLIENT, MAX_WINDOW, Observed, Reset, Sight, Track, UNKNOWN};
 
 pub(super) const QUICK_PROBES: u8 = 3;
 /// Interval between two quick probes. Linux replies to at most one probe per 500 ms.
@@ -202,6 +202,15 @@ impl Track {
     /// Returns whether the client has failed to reply to a probe in time.
     pub fn client_ignores_probes(&self) -> bool {
         self.endpoints[CLIENT].unanswered && self.quick_left + 2 <= QUICK_PROBES
+    }
+
+    /// Returns whether a reply may acknowledge a FIN that only the previous primary saw. It would
+    /// then close the other endpoint, which may already have replied from LAST-ACK.
+    pub fn needs_another_probe(&self, reply: &Observed) -> bool {
+        let sender = self.endpoints[reply.from];
+        let is_audited = self.quick_left > 0 && self.is_unverified() && self.sees_backend();
+
+        is_audited && !sender.seen && reply.seq == reply.end && reply.ack != sender.acked
     }
 
     /// Records that an endpoint has sent a segment that proves it still has the connection.

@@ -53,7 +53,7 @@ pub(super) struct EndpointState {
     has_fin: bool,
     /// `acked` and `sent` were taken from the endpoint's own segments rather than from the log.
     pub seen: bool,
-    /// The endpoint has sent only SYNs and RSTs, if anything, since it was probed.
+    /// The endpoint has not shown that it still has the connection since it was probed.
     pub unanswered: bool,
     pub reset: Reset,
 }
@@ -296,7 +296,10 @@ impl Track {
     /// Tracks a segment that carries data, a FIN or just an acknowledgment.
     fn observe_stream(&mut self, now_us: u64, segment: &Observed) -> Event {
         let from = segment.from;
-        self.record_reply(from);
+        if !self.needs_another_probe(segment) {
+            self.record_reply(from);
+        }
+
         let fins_acked = self.fins_acked();
         let before = self.endpoints[from];
 
