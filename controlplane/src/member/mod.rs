@@ -480,6 +480,15 @@ impl<R: Register> Member<R> {
     fn log_with(&self, partner: Partner, required: bool, votes: Votes) -> PeerLog {
         let peer = &self.peers[partner.index];
         let beat = peer.heartbeat().filter(|_| peer.id() == Some(partner.id));
+
+        // An incarnation that has ended reads no more records. A lower revision would turn features
+        // off until the register has removed it.
+        let revision = if peer.has_ended(partner.id) {
+            contract::LOG_REVISION
+        } else {
+            beat.map_or(0, |beat| beat.log_format().revision)
+        };
+
         PeerLog {
             epoch: partner.log,
             incarnation: partner.id.incarnation,
@@ -489,7 +498,7 @@ impl<R: Register> Member<R> {
             carries_state: partner.state_transferred,
             votes,
             forward_secret: self.peers.exchanges.applies(partner.index, beat),
-            revision: beat.and_then(|beat| beat.fields).map_or(0, |fields| fields.log_revision),
+            revision,
         }
     }
 

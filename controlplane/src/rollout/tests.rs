@@ -179,6 +179,18 @@ fn log_revision_is_that_of_the_peer() {
     }
 }
 
+#[test]
+fn restarted_backup_does_not_lower_the_log_revision() {
+    let mut pair = World::formed(2);
+    pair.register_cut[0] = true;
+
+    pair.start(1, 9);
+    pair.run_ms(20);
+
+    assert!(pair.log(0).is_some(), "the register should not have removed the backup");
+    assert_eq!(pair.directive(0).log_revision(), contract::LOG_REVISION);
+}
+
 /// Returns a pair in which node b has restarted with node a's offer, and waits for the switchover.
 fn awaiting_switchover() -> World {
     let mut pair = World::pair(Some(running(0, 1, "old\n")), None);
