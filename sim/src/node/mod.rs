@@ -9,6 +9,7 @@ mod handshakes;
 mod kernel;
 pub mod nic;
 pub mod offloads;
+mod queries;
 mod reload;
 pub mod tap;
 pub mod trigger;
@@ -25,7 +26,7 @@ use handshake::Acceptor;
 use replication::{Directive, Incarnation, Link, MAX_GROUPS, Role};
 use worker::checks::CommandJob;
 use worker::query::{ListCursor, StickyRequest, Summary};
-use worker::{Clock, Event, Group, Query, Shares, WakingSender, Worker, build};
+use worker::{Clock, Event, Group, Query, Shares, Worker, build};
 
 use crate::net;
 use crate::plan::misconfig::Misconfig;
@@ -39,6 +40,7 @@ use control::{Control, Shared};
 use handshakes::HandshakeThread;
 use kernel::Kernel;
 use nic::{NicHandle, SimNic};
+use queries::QuerySender;
 use trigger::{Point, Trigger};
 
 /// Maximum sleep time of an idle node.
@@ -58,7 +60,7 @@ const RESPONSE_LOOPS: u32 = 70;
 pub struct Process {
     workers: Vec<Worker<SimNic, Control>>,
     handshakes: Vec<HandshakeThread>,
-    queries: Vec<WakingSender<Query>>,
+    queries: Vec<QuerySender>,
     events: Receiver<worker::events::Stamped>,
     control: Rc<Shared>,
     /// Each configuration that the process has loaded, with its number, starting with the initial one.
@@ -198,7 +200,7 @@ impl Process {
                 .into_iter()
                 .map(|it| HandshakeThread::new(it, id))
                 .collect(),
-            queries: built.queries,
+            queries: built.queries.into_iter().map(QuerySender::new).collect(),
             events: built.events,
             control,
             loaded: vec![(0, machine.clone())],
@@ -272,7 +274,7 @@ impl Process {
         for worker in &self.queries {
             // The response is not needed.
             let (response, _) = bounded(1);
-            let _full = worker.try_send(Query::Backend(command, response));
+            worker.send(Query::Backend(command, response));
         }
     }
 
@@ -282,8 +284,7 @@ impl Process {
         for worker in &self.queries {
             for shard in 0..shards.into() {
                 let cursor = ListCursor { shard, ..ListCursor::default() };
-                let _full =
-                    worker.try_send(Query::Sticky(Arc::clone(&request), cursor, bounded(1).0));
+                worker.send(Query::Sticky(Arc::clone(&request), cursor, bounded(1).0));
             }
         }
     }
@@ -377,6 +378,11 @@ impl Process {
             };
             wake_ns = wake_ns.min(next_ns).min(handshakes.run(now_ns));
         }
+        for sender in &self.queries {
+            if sender.flush() {
+                wake_ns = now_ns;
+            }
+        }
         if self.blocks && self.workers.iter().any(|worker| worker.waker().take()) {
             wake_ns = now_ns;
         }
@@ -410,12 +416,12 @@ impl Process {
     /// Queries each worker for its summary. The required iterations all run at the same simulated time, and their
     /// effects are as real as those of any other iteration.
     pub fn summaries(&mut self, now_ns: u64, index: usize) -> (Vec<Summary>, Vec<Outcome>) {
-        let query = |queries: &WakingSender<Query>| {
+        let query = |queries: &QuerySender| {
             let (sender, receiver) = bounded(1);
-            let sent = queries.try_send(Query::Summary(sender));
-            sent.ok().map(|()| receiver)
+            queries.send(Query::Summary(sender));
+            receiver
         };
-        let responses: Vec<Receiver<Summary>> = self.queries.iter().filter_map(query).collect();
+        let responses: Vec<Receiver<Summary>> = self.queries.iter().map(query).collect();
         let (mut found, mut outcomes) = (Vec::new(), Vec::new());
         for _ in 0..RESPONSE_LOOPS {
             outcomes.push(self.run_once(now_ns, index));
@@ -500,14 +506,12 @@ impl Process {
 
     /// Lists the memory usage of the node's shards, and its connections as the product reports them.
     pub fn listing(&mut self, now_ns: u64, index: usize) -> Vec<String> {
-        let query = |queries: &WakingSender<Query>| {
+        let query = |queries: &QuerySender| {
             let (sender, receiver) = bounded(1);
-            queries
-                .try_send(Query::Connections(ListCursor::default(), sender))
-                .ok()
-                .map(|()| receiver)
+            queries.send(Query::Connections(ListCursor::default(), sender));
+            receiver
         };
-        let responses: Vec<_> = self.queries.iter().filter_map(query).collect();
+        let responses: Vec<_> = self.queries.iter().map(query).collect();
         let (summaries, _) = self.summaries(now_ns, index);
         let shards = summaries.iter().flat_map(|summary| &summary.shards);
         let shards = shards.filter(|shard| shard.memory.connections > 0);

@@ -39,8 +39,7 @@ impl Process {
             let settings = Arc::new(Revision { number, config, content, checks });
             for worker in workers {
                 let (sender, receipt) = bounded(1);
-                let sent = worker.try_send(Query::Settings(Arc::clone(&settings), sender));
-                sent.expect("a plan's commands should fit in a worker's queue");
+                worker.send(Query::Settings(Arc::clone(&settings), sender));
                 receipts.push(receipt);
             }
         }
