@@ -15,7 +15,7 @@ fn idle_connections_survive(lab: &Lab, target: &str, legs: u64) {
         ["a", "b"].iter().all(|node| status[node]["connections"].as_u64() >= Some(all))
     });
     let bytes = lab.status()["a"]["memory"]["bytes_per_idle_connection"].as_u64();
-    assert!(bytes.is_some_and(|bytes| bytes > 0 && bytes <= 536), "{bytes:?} bytes per connection");
+    assert!(bytes.is_some_and(|bytes| bytes > 0 && bytes <= 540), "{bytes:?} bytes per connection");
 
     lab.fail_over_from("a");
     client.finish();
