@@ -74,7 +74,9 @@ impl Active {
         let mut longest = self.path_time;
         let mut errors = Errors::default();
         for client in &self.clients {
-            for result in client {
+            loop {
+                // A thread that panics leaves no error behind.
+                let result = client.recv().unwrap_or(Err(io::ErrorKind::NotConnected.into()));
                 let Ok(transaction) = result.inspect_err(|error| errors.add(error)) else { break };
                 longest = longest.max(transaction.duration);
                 if transaction.start + transaction.duration > now {

@@ -103,6 +103,9 @@ fn add_distant_host(lab: &Lab) {
         ip route add local 10.64.0.0/16 dev lo
         ip route add default via 10.63.0.1",
     );
+
+    // Otherwise the churning clients fill the ephemeral range with TIME-WAIT sockets in a minute.
+    lab.sh_on("far", "sysctl -qw net.ipv4.tcp_tw_reuse=1");
 }
 
 fn start_backends(lab: &Lab, size: Size) {
