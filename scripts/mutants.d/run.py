@@ -87,7 +87,9 @@ def build(work: Path, mutated: dict[str, str]) -> Path:
 def failure(sim: Path, mutant: str, arguments: list[str], check: str) -> tuple[str, str] | None:
     """Returns the seed and the message of the first failure whose message contains `check`."""
     environment = os.environ | {"HOLDFAST_MUTANT": mutant}
-    command = [str(sim), *([] if check else ["--fail-fast"]), *arguments]
+    # A search must continue past other failures. Otherwise skip the shrinking, which is slow.
+    is_search = check and "--seeds" in arguments
+    command = [str(sim), *([] if is_search else ["--fail-fast"]), *arguments]
     run = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
     return next((found for found in FAILURE.findall(run.stdout) if check in found[1]), None)
 
