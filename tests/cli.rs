@@ -217,6 +217,21 @@ fn unreachable_node_exits_with_3() {
 }
 
 #[test]
+fn rejected_command_exits_with_1() {
+    let commands: [&[&str]; 3] =
+        [&["backends", "drain", "db/db1"], &["sticky", "--clear", "--all"], &["keys", "reload"]];
+
+    for command in commands {
+        let directory = tempfile::tempdir().unwrap();
+        let socket = directory.path().join("a.sock");
+        mock_node_with_status(&socket, "409 Conflict", &[r#"{"error": "try again later"}"#]);
+
+        let output = holdfast(&[command, &["-s", socket.to_str().unwrap()]].concat(), 1);
+        assert_eq!(output.stderr, "holdfast: try again later\n");
+    }
+}
+
+#[test]
 fn top_without_a_terminal_suggests_status_json() {
     let output = holdfast(&["top", "-s", "/no/such/node.sock"], 2);
     assert!(output.stderr.contains("`holdfast status --json`"), "{}", output.stderr);
@@ -225,6 +240,14 @@ fn top_without_a_terminal_suggests_status_json() {
 /// Starts a mock node that sends each of `responses` in turn on an admin socket and then exits. The thread returns the
 /// request lines that it received.
 fn mock_node(socket: &Path, responses: &'static [&str]) -> thread::JoinHandle<Vec<String>> {
+    mock_node_with_status(socket, "200 OK", responses)
+}
+
+fn mock_node_with_status(
+    socket: &Path,
+    status: &'static str,
+    responses: &'static [&str],
+) -> thread::JoinHandle<Vec<String>> {
     let listener = UnixListener::bind(socket).unwrap();
     thread::spawn(move || {
         let respond = |body: &&str| {
@@ -233,7 +256,7 @@ fn mock_node(socket: &Path, responses: &'static [&str]) -> thread::JoinHandle<Ve
             let request_line = lines.next().unwrap().unwrap();
             while !lines.next().unwrap().unwrap().is_empty() {}
             let length = body.len();
-            write!(stream, "HTTP/1.1 200 OK\r\nContent-Length: {length}\r\n\r\n{body}").unwrap();
+            write!(stream, "HTTP/1.1 {status}\r\nContent-Length: {length}\r\n\r\n{body}").unwrap();
             request_line
         };
         responses.iter().map(respond).collect()

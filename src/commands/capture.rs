@@ -12,7 +12,7 @@ use std::{
     time::Instant,
 };
 
-use admin::{AdminClient, AdminError, CaptureRequest};
+use admin::{AdminClient, CaptureRequest};
 use anyhow::Context;
 use signal_hook::{
     consts::{SIGINT, SIGTERM},
@@ -22,7 +22,7 @@ use signal_hook::{
 use crate::{
     cli::CaptureArgs,
     commands::{conns, node_socket, status},
-    exit::{Failure, PROBLEM},
+    exit::Failure,
     output::{pcapng::Contents, text},
 };
 
@@ -68,7 +68,7 @@ pub fn capture(args: &CaptureArgs) -> anyhow::Result<ExitCode> {
 
     // If the capture failed before the output was opened, there is nothing to summarize.
     if file.out.is_none() {
-        outcome.as_ref().map_err(failure)?;
+        outcome.as_ref().map_err(status::failure)?;
     }
     let Contents { packets, lost } = file.contents;
     eprintln!(
@@ -83,15 +83,6 @@ pub fn capture(args: &CaptureArgs) -> anyhow::Result<ExitCode> {
     written.with_context(|| format!("cannot write {}", args.write.display()))?;
     outcome.context("the node aborted the capture; the file is valid up to that point")?;
     Ok(ExitCode::SUCCESS)
-}
-
-fn failure(error: &AdminError) -> Failure {
-    match error {
-        AdminError::Refused { status: 409, message, .. } => {
-            Failure { code: PROBLEM, message: message.clone() }
-        }
-        other => status::failure(other),
-    }
 }
 
 /// A writer that emits only complete pcapng blocks.

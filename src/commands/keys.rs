@@ -7,7 +7,7 @@ use std::{
     process::ExitCode,
 };
 
-use admin::{AdminClient, AdminError};
+use admin::AdminClient;
 use controlplane::{MemberStatus, status::PeerStatus};
 use serde::Serialize;
 
@@ -21,10 +21,7 @@ use crate::{
 pub fn keys(args: &KeysArgs) -> anyhow::Result<ExitCode> {
     let client = AdminClient::new(&node_socket::choose(&args.socket)?);
     if args.action == KeysAction::Reload {
-        client.reload_keys(args.force).map_err(|error| match error {
-            AdminError::Refused { status: 409, message, .. } => anyhow::Error::msg(message),
-            other => status::failure(&other).into(),
-        })?;
+        client.reload_keys(args.force).map_err(|error| status::failure(&error))?;
     }
     let member = client.status().map_err(|error| status::failure(&error))?.member;
     let text = if args.json {

@@ -5,12 +5,12 @@ use std::{
     process::ExitCode,
 };
 
-use admin::{AdminClient, AdminError, StickyFilter, StickyPage};
+use admin::{AdminClient, StickyFilter, StickyPage};
 
 use crate::{
     cli::StickyArgs,
     commands::{node_socket, status},
-    exit::{Failure, PROBLEM},
+    exit::Failure,
     output::text::{self, Table},
 };
 
@@ -34,7 +34,7 @@ pub fn sticky(args: &StickyArgs) -> anyhow::Result<ExitCode> {
 
 fn list(node: &AdminClient, filter: &StickyFilter, args: &StickyArgs) -> anyhow::Result<()> {
     let limit = args.limit.unwrap_or(if args.json { usize::MAX } else { TABLE_ROWS });
-    let page = node.sticky(filter, limit).map_err(failure)?;
+    let page = node.sticky(filter, limit).map_err(|error| status::failure(&error))?;
     let text = if args.json { serde_json::to_string(&page.rows)? + "\n" } else { render(&page) };
     io::stdout().write_all(text.as_bytes())?;
 
@@ -49,20 +49,13 @@ fn list(node: &AdminClient, filter: &StickyFilter, args: &StickyArgs) -> anyhow:
 }
 
 fn clear(node: &AdminClient, filter: &StickyFilter, args: &StickyArgs) -> anyhow::Result<()> {
-    let result = node.clear_sticky(filter, args.all).map_err(failure)?;
+    let result = node.clear_sticky(filter, args.all).map_err(|error| status::failure(&error))?;
     let text = match result.cleared {
         _ if args.json => serde_json::to_string(&result)?,
         Some(count) => format!("cleared {}", clients(count)),
         None => "cleared the matching clients on the primary".into(),
     };
     Ok(writeln!(io::stdout(), "{text}")?)
-}
-
-fn failure(error: AdminError) -> Failure {
-    match error {
-        AdminError::Refused { status: 409, message, .. } => Failure { code: PROBLEM, message },
-        other => status::failure(&other),
-    }
 }
 
 fn render(page: &StickyPage) -> String {

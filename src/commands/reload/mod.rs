@@ -73,7 +73,6 @@ fn outcome_of(report: &ReloadReport) -> Outcome {
 
 fn failure(error: AdminError) -> anyhow::Error {
     match error {
-        AdminError::Refused { status: 409, message, .. } => anyhow::Error::msg(message),
         AdminError::Timeout(_) => anyhow::Error::msg(
             "the reload is still running after 10 minutes; use `holdfast status` to see when it takes effect",
         ),

@@ -118,6 +118,9 @@ pub fn failure(error: &AdminError) -> Failure {
             let position = column.map(|column| format!(" (column {column})")).unwrap_or_default();
             Failure::usage(format!("{message}{position}"))
         }
+        AdminError::Refused { status: 409, message, .. } => {
+            Failure { code: PROBLEM, message: message.clone() }
+        }
         other => Failure::unreachable(other.to_string()),
     }
 }
