@@ -424,6 +424,32 @@ fn cold_start_waits_until_the_vip_is_free() {
 }
 
 #[test]
+#[ignore = "takes 35 s"]
+fn stalled_primary_does_not_report_its_successor_as_a_conflict() {
+    // The longer the heartbeat interval is, the more often a takeover precedes the end of the agent's lease.
+    let lab = up(&[]).set("LAB_EDIT", r"s/^\[cluster\]/&\nheartbeat_ms = 125/");
+    lab.run(&["start"]);
+
+    for _ in 0..12 {
+        // An agent ignores all announcements in the first second of its lease.
+        elapse(1_100);
+        let fault = Fault::Pause(lab.primary());
+        fault.inject(&lab);
+        fault.await_handled(&lab);
+        fault.repair(&lab);
+        lab.settle();
+    }
+
+    for node in lab.nodes() {
+        let log = lab.log(node);
+        assert!(!log.contains("address_conflict"), "{log}");
+    }
+
+    lab.sh_on("backend", "ip address add $VIP/24 dev lan0");
+    wait_for("a real conflict", 25, || lab.log(lab.primary()).contains("address_conflict"));
+}
+
+#[test]
 fn kernel_does_not_forward_the_packets_of_an_appliance() {
     let lab = Lab::up();
     lab.sh_on("a", "ip address add 10.77.0.31/24 dev lan0; ip route add default via 10.77.0.10; sysctl -w net.ipv4.ip_forward=1");

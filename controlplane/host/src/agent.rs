@@ -298,9 +298,7 @@ impl Agent {
             // This reveals a primary whose heartbeats do not arrive.
             self.saw_announcement |=
                 !message.is_unicast && message.target.is_none_or(|it| it == message.sender);
-            // The previous primary's last announcement may arrive just after a takeover.
-            let is_unexpected =
-                self.request.probes_vips || self.holding.is_some_and(|it| now - it.since > PERIOD);
+            let is_unexpected = self.request.probes_vips || self.is_sole_holder(now);
             if !is_unexpected || on.mac() == Some(message.mac.0) {
                 return;
             }
@@ -328,6 +326,12 @@ impl Agent {
         } else if message.target.is_none() && message.is_unicast {
             self.test.iter_mut().for_each(|test| test.record_reply(neighbor));
         }
+    }
+
+    /// Returns whether no peer has a reason to announce the VIPs. The leases of two nodes can overlap in a takeover.
+    fn is_sole_holder(&self, now: Instant) -> bool {
+        self.holding.is_some_and(|it| now - it.since > PERIOD)
+            && self.lease.is_fresh((now - self.started).as_micros() as u64)
     }
 
     fn probe_interval(&self) -> Option<Duration> {

@@ -153,6 +153,13 @@ impl LeaseServer {
         self.expires_us.is_some()
     }
 
+    /// Returns whether the lease was renewed so recently that no peer can have taken over. A peer counts its timeout
+    /// from the last heartbeat, which can precede the last renewal by a quarter of the lease.
+    #[must_use]
+    pub fn is_fresh(&self, now_us: u64) -> bool {
+        self.expires_us.is_some_and(|expires_us| now_us + self.lease_us / 2 < expires_us)
+    }
+
     #[must_use]
     pub fn routes(&self) -> Routes {
         let by_lease = if self.is_held() { Routes::Exported } else { Routes::None };
