@@ -80,7 +80,7 @@ pub(crate) fn refusal(
 
     let free =
         config.max_connections as usize - slots.table().len() + usage.time_waits().len as usize;
-    let exceeds_share =
-        usage.exceeds_table_share(service, 1 + legs, free) && shared.has(Correction::SharedTables);
+    let exceeds_share = usage.exceeds_table_share(files, service, 1 + legs, free)
+        && shared.has(Correction::SharedTables);
     (free < needed || exceeds_share).then_some(Refusal::Full)
 }

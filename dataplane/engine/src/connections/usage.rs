@@ -233,9 +233,14 @@ impl Usage {
         service: u16,
     ) -> Option<Refusal> {
         let max = config.services[usize::from(service)].limits.max_connections?;
+        (self.connections_of(files, service) >= max).then_some(Refusal::Connections)
+    }
+
+    /// Returns the connections of a service and of its retired versions.
+    #[inline]
+    fn connections_of(&self, files: &Files, service: u16) -> u32 {
         let all = files.predecessors(service).chain([service.into()]);
-        let used: u32 = all.map(|index| self.services[index].connections).sum();
-        (used >= max).then_some(Refusal::Connections)
+        all.map(|index| self.services[index].connections).sum()
     }
 
     /// Returns whether a service must leave a table's `free` entries to the other services. A service that fills the
@@ -243,11 +248,12 @@ impl Usage {
     #[inline]
     pub fn exceeds_table_share(
         &self,
+        files: &Files,
         service: u16,
         entries_per_client: usize,
         free: usize,
     ) -> bool {
-        let used = self.services[usize::from(service)].connections as usize * entries_per_client;
+        let used = self.connections_of(files, service) as usize * entries_per_client;
         used > USED_PER_FREE_ENTRY * free && self.services.len() > 1
     }
 

@@ -118,8 +118,8 @@ impl ForwardTable {
         client: Addr,
     ) -> Option<Refusal> {
         let free = self.free_entries();
-        let exceeds_share =
-            usage.exceeds_table_share(service, 1, free) && shared.has(Correction::SharedTables);
+        let exceeds_share = usage.exceeds_table_share(files, service, 1, free)
+            && shared.has(Correction::SharedTables);
 
         usage
             .service_refusal(config, files, service)

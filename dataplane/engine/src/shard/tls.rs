@@ -33,7 +33,7 @@ impl Shard {
 
     /// Returns whether a service's new clients must wait until they retransmit their SYNs.
     #[inline]
-    pub(super) fn has_full_handshake_queue(&self, service: u16) -> bool {
+    pub(crate) fn has_full_handshake_queue(&self, service: u16) -> bool {
         self.config.services[usize::from(service)].tls.is_some_and(|options| {
             self.shared.tls.queues.len(service, Stage::Queued) >= options.max_handshakes as usize
                 && self.shared.has(Correction::QueuedHandshakes)

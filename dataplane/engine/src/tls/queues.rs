@@ -8,7 +8,7 @@
 //! | stage | at the limit |
 //! |---|---|
 //! | `Idle` | The oldest is reset, so that idle clients cannot lock others out. |
-//! | `Queued` | Further SYNs are dropped, as by a full listen queue. No queued handshake is discarded. |
+//! | `Queued` | Further SYNs are dropped, as by a full listen queue. A queued handshake is reset only if the buffers run out. |
 //! | `Stepped` | The oldest is reset only if its client has stopped responding, because its signature is paid for. |
 
 use std::collections::BTreeSet;

@@ -49,6 +49,8 @@ impl DpdkNic {
         self.offloads.tso &= other.offloads.tso;
         self.offloads.ipv4_only |= other.offloads.ipv4_only;
         self.gso_pool = self.gso_pool.filter(|_| self.offloads.tso);
+        // The backlog copies the frames of all networks to this NIC's pools.
+        self.lro_pool = self.lro_pool.or(other.lro_pool);
     }
 
     /// Creates a share of a link without a port.

@@ -19,7 +19,7 @@ use engine::wire::{Checksums, ethernet};
 use crate::clock::NS_PER_US;
 use crate::nic::{Frame, Nic};
 
-/// Further services share queues.
+/// The last index is for segments without a service. Further services share queues.
 const SERVICES: usize = 21;
 const CLASSES: usize = 3;
 const MAX_LIGHT_BYTES: usize = 1024;
@@ -37,7 +37,7 @@ pub const BUFFERS_PER_BACKLOG: u32 = 2;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Class {
-    /// Pure ACKs, and the short segments of connections without waiting bulk data.
+    /// The ACKs and short segments of connections without waiting bulk data.
     Light,
     /// Segments without a connection in the shard, such as SYNs.
     Unmatched,
@@ -121,7 +121,7 @@ pub(crate) struct Backlog {
     active: u64,
     /// For each priority, the queue that was served last.
     served: [u32; PRIORITIES],
-    /// The number of waiting bulk segments of each connection, which its later data must not overtake.
+    /// The number of waiting bulk segments of each connection, which its later segments must not overtake.
     bulk_segments: Vec<u32>,
     /// The service that has used each index last.
     services: [u16; SERVICES],
@@ -180,8 +180,7 @@ impl Backlog {
         let (slot, service) = shard.locate(&segment);
 
         let class = self.classify(&segment, slot);
-        let service = service.unwrap_or(0);
-        let index = usize::from(service) % SERVICES;
+        let index = service.map_or(SERVICES - 1, |service| usize::from(service) % (SERVICES - 1));
         let queue = class as usize * SERVICES + index;
 
         self.pool.bill(queue as u16);
@@ -202,7 +201,7 @@ impl Backlog {
         if let Some(count) = self.bulk_segments.get_mut(header.bulk_of as usize) {
             *count += 1;
         }
-        self.services[index] = service;
+        self.services[index] = service.unwrap_or(0);
         self.active |= 1 << queue;
         self.len += 1;
         true
@@ -213,9 +212,9 @@ impl Backlog {
             return Class::Unmatched;
         };
 
-        let is_pure_ack = segment.len_seq() == 0 && !segment.flags.rst();
+        // Even a pure ACK waits, or the ACK numbers of the waiting data could become too old (RFC 5961 5.2).
         let is_sparse = bulk_segments == 0 && segment.payload.len() <= MAX_LIGHT_BYTES;
-        if is_pure_ack || is_sparse { Class::Light } else { Class::Bulk }
+        if is_sparse { Class::Light } else { Class::Bulk }
     }
 
     /// Removes the first segment of the next queue with this priority, and copies it to a frame of `nic`.

@@ -119,9 +119,7 @@ impl<N: Nic> Replica<N> {
     }
 
     fn take_bulk(&mut self, max_bytes: usize, io: &mut Io<N>) -> bool {
-        let waiting = self.shards.slots.iter().flat_map(|slot| &slot.waiting);
-        let long = waiting.filter(|waiting| waiting.frame.bytes().len() > LONG_FRAME_BYTES);
-        if long.count() >= MAX_LONG_WAITING {
+        if self.shards.slots.iter().map(long_frames).sum::<usize>() >= MAX_LONG_WAITING {
             return false;
         }
         let Some(index) = self.next_backlog(Priority::Low) else { return false };
@@ -142,7 +140,9 @@ impl<N: Nic> Replica<N> {
         let slots = &self.shards.slots;
         let served = &mut self.shards.overload.served[priority as usize];
         let mut turns = (*served + 1..slots.len()).chain(0..slots.len());
-        *served = turns.find(|&index| can_take(&slots[index], priority))?;
+        // A step takes only a few GSO frames. If they were replaced at once, no other segment would ever find room.
+        let has_enough = |slot| priority == Priority::Low && long_frames(slot) >= BULK_RESERVE;
+        *served = turns.find(|&at| can_take(&slots[at], priority) && !has_enough(&slots[at]))?;
         Some(*served)
     }
 
@@ -180,4 +180,8 @@ impl<N: Nic> Replica<N> {
 fn can_take<F>(slot: &Slot<F>, priority: Priority) -> bool {
     let reserve = if priority == Priority::Low { 0 } else { BULK_RESERVE };
     slot.waiting.remaining_capacity() > reserve && slot.backlog.has(priority)
+}
+
+fn long_frames<F: Frame>(slot: &Slot<F>) -> usize {
+    slot.waiting.iter().filter(|waiting| waiting.frame.bytes().len() > LONG_FRAME_BYTES).count()
 }

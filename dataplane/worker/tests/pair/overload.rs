@@ -119,3 +119,23 @@ fn new_connections_wait_while_the_nic_is_not_drained() {
     }
     assert_eq!(accepted, 40);
 }
+
+#[test]
+fn acks_do_not_overtake_their_connections_data() {
+    let mut node = SingleNode::start();
+    let mut client = Sender::connect(&mut node, 4000, ECHO);
+    client.send(&node, b"?");
+    node.run(5);
+    upload(&mut node, 100);
+    for _ in 0..5 {
+        client.send(&node, &FULL);
+    }
+    // An ACK for unsent data is challenged, and the challenge shows how much data had been processed before.
+    client.ack += 100_000;
+    client.send(&node, &[]);
+
+    let frames = node.run(1_000);
+    let mut replies = tcp_segments(&frames).filter(|segment| segment.flow == client.flow);
+    assert!(replies.all(|reply| reply.ack != SeqNumber(3)));
+    assert!(client.is_acknowledged(&frames));
+}

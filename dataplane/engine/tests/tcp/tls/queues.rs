@@ -1,10 +1,12 @@
 //! Which handshakes give way at `tls_max_handshakes`.
 
+use engine::guard::{Guard, MAX_ANSWER_LEN, Verdict};
 use engine::settings::TlsSettings;
 use engine::shard::End;
+use engine::wire::tcp::{Flags, Options};
 
-use super::rig::{FINISHED, FLIGHTS, HELLO, Rig};
-use crate::support::{ECHO, HTTP, config};
+use super::rig::{FINISHED, FLIGHTS, HELLO, Rig, with_tls};
+use crate::support::{ECHO, HTTP, config, parse, peer::Peer};
 
 fn limited_to_two() -> Rig {
     let mut options = TlsSettings::default();
@@ -132,4 +134,26 @@ fn revision_2_displaces_only_handshakes_without_a_step() {
     connect(&mut rig, 4, HELLO);
 
     assert_eq!(ended(&rig), [false, true, true, true, false]);
+}
+
+#[test]
+fn full_queue_sends_no_syn_cookies() {
+    let mut options = TlsSettings::default();
+    options.max_handshakes = 2;
+    let config = config().with(|it| it.services.iter_mut().for_each(|it| it.cookies_above = 0));
+    let settings = with_tls(config.clone(), Some(options)).build().unwrap();
+    let syn = Peer::new(config.clone(), ECHO).packet(Flags::SYN, 0, 0, &[], Options::default());
+    let mut rig = Rig::new(config, options);
+    rig.is_paused = true;
+
+    let mut guard = Guard::with_settings(&settings, 64);
+    let mut sends_cookie = |rig: &Rig| {
+        let verdict =
+            guard.screen(rig.shard(), rig.net.now, &parse(&syn), &mut [0; MAX_ANSWER_LEN]);
+        matches!(verdict, Verdict::Answer(_))
+    };
+    connect(&mut rig, 1, HELLO);
+    assert!(sends_cookie(&rig));
+    connect(&mut rig, 1, HELLO);
+    assert!(!sends_cookie(&rig));
 }
