@@ -7,7 +7,7 @@ use engine::wire::ethernet;
 use engine::wire::plain::Plain;
 use replication::Path;
 
-use crate::io::classify::{Class, classify, common_case_segment, is_for_service, is_for_us};
+use crate::io::classify::{Class, classify, common_case_segment, is_for_service};
 use crate::io::port::is_addressed_to;
 use crate::io::{ControlFrame, Io, MAIN_WORKER};
 use crate::mailbox::worker_of_channel;
@@ -179,15 +179,13 @@ impl<N: Nic> Group<N> {
         frames: &mut ArrayVec<N::Frame, BURST>,
         io: &mut Io<N>,
     ) {
-        self.replica.prefetch_forwarded(frames);
-        for frame in frames.drain(..) {
-            let replica = &mut self.replica;
+        let candidates = self.replica.find_forwarded(frames, &io.ports.lan.local);
+        for (frame, candidate) in frames.drain(..).zip(&candidates) {
             let len = frame.bytes().len() as u64;
-            let unhandled =
-                match is_for_us(frame.bytes(), &replica.ownership.vmac, &io.ports.lan.local) {
-                    true => replica.forward_common_case(now_us, frame, io),
-                    false => Some(frame),
-                };
+            let unhandled = match *candidate {
+                Some(candidate) => self.replica.forward_candidate(now_us, frame, candidate, io),
+                None => Some(frame),
+            };
             match unhandled {
                 None => io.counters.lan_rx_bytes += len,
                 Some(frame) => self.receive_unforwarded(now_us, frame, io),

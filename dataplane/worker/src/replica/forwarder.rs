@@ -1,9 +1,11 @@
 //! Forwards the packets of connections that this node does not terminate (`engine/src/forwarded`). They are
 //! sent immediately, bypassing the log, the shard and the gate. Only a client's SYN is processed in a step.
 //!
+//! `burst` forwards the common case.
 //! `tracker` interprets each packet and decides when a connection has ended. `notices` handles the tracker's timers and
 //! logs its changes, and `packets` builds the outgoing packets. In routed mode, `mirror` lets every node forward.
 
+mod burst;
 mod ending;
 mod header;
 mod held;
@@ -16,7 +18,6 @@ mod tracker;
 
 use std::ops::Range;
 
-use arrayvec::ArrayVec;
 use engine::shard::outdated::is_unproven;
 use engine::shard::{Forwarded, NO_SLOT, Origin};
 use engine::wire::ethernet::Mac;
@@ -24,11 +25,11 @@ use engine::wire::icmp_error::IcmpError;
 use engine::wire::plain::Plain;
 use engine::wire::readdress::limit_segments;
 use engine::wire::segment::Segment;
-use engine::wire::{Checksums, ethernet, ipv4, ipv6};
+use engine::wire::{Checksums, ethernet, ipv6};
 
 use crate::flow_cache::Partition;
 use crate::io::Io;
-use crate::nic::{BURST, Frame, Nic, RxChecksum};
+use crate::nic::{Frame, Nic, RxChecksum};
 
 use super::Replica;
 use super::shards::{Slot, Waiting};
@@ -47,69 +48,6 @@ impl<N: Nic> Replica<N> {
     #[inline]
     pub fn has_forwarded(&self) -> bool {
         self.shards.slots.iter().any(|slot| slot.shard.has_forwarded())
-    }
-
-    /// Prefetches the table entries for a burst if the table is too large for the cache.
-    #[inline]
-    pub fn prefetch_forwarded(&self, frames: &[N::Frame]) {
-        if !self.shards.slots.iter().any(|slot| slot.shard.has_many_forwarded()) {
-            return;
-        }
-        let mut indices: ArrayVec<(&Slot<N::Frame>, u32), BURST> = ArrayVec::new();
-        for frame in frames {
-            let packet = frame.bytes().get(ethernet::HEADER_LEN..).unwrap_or_default();
-            if let Some(segment) = Plain::read(packet)
-                && let Some(slot) = self.shards.slot(self.shards.of_hash(segment.hash()))
-                && slot.shard.has_forwarded()
-            {
-                indices.push((slot, slot.shard.seek_forwarded(&segment, N::Frame::prefetch)));
-            }
-        }
-        for (slot, index) in indices {
-            if let Some(id) = slot.shard.fetch_forwarded(index, N::Frame::prefetch) {
-                slot.tracker.prefetch(id, N::Frame::prefetch);
-            }
-        }
-    }
-
-    /// Forwards a common-case segment without verifying its checksums. Returns the frame if it was
-    /// not forwarded.
-    #[inline(always)]
-    pub fn forward_common_case(
-        &mut self,
-        now_us: u64,
-        frame: N::Frame,
-        io: &mut Io<N>,
-    ) -> Option<N::Frame> {
-        // The body is inlined once per IP version, so that all offsets are constants.
-        match frame.bytes().get(ethernet::HEADER_LEN) {
-            Some(0x45) => self.forward_common_case_inner(ipv4::HEADER_LEN, now_us, frame, io),
-            _ => self.forward_common_case_inner(ipv6::HEADER_LEN, now_us, frame, io),
-        }
-    }
-
-    #[inline(always)]
-    fn forward_common_case_inner(
-        &mut self,
-        ip_len: usize,
-        now_us: u64,
-        frame: N::Frame,
-        io: &mut Io<N>,
-    ) -> Option<N::Frame> {
-        let packet = &frame.bytes()[ethernet::HEADER_LEN..];
-        let Some(segment) = Plain::read(packet) else { return Some(frame) };
-        let Some(slot) = self.shards.slot_mut(self.shards.of_hash(segment.hash())) else {
-            return Some(frame);
-        };
-        let Some((origin, connection)) = slot.shard.forwarded_of_plain(&segment) else {
-            return Some(frame);
-        };
-        let from = self.ownership.source;
-        if !slot.tracker.advance(now_us, origin, connection, &segment) {
-            return slot.forward_unverified(now_us, from, origin, frame, io);
-        }
-        forward_packet(now_us, from, frame, ip_len, origin, connection, io);
-        None
     }
 
     /// Forwards the segment at `packet` within `frame`. Returns the frame if it was not forwarded or needs a step.

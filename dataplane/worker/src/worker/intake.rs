@@ -3,6 +3,7 @@
 //! | load | what an iteration does |
 //! |---|---|
 //! | normal | It processes one burst. |
+//! | a full burst of forwarded packets | It processes a few more bursts. |
 //! | several full bursts in a row | It also reads ahead, which measures the queue, since few drivers report its length. |
 //! | the read-ahead queue is full | It drains the NIC. The shards' segments go to their [backlogs](crate::replica::backlog), and all other frames are processed at once. |
 
@@ -18,6 +19,8 @@ use crate::replica::Replica;
 /// A NIC may end a burst of GSO frames at this size.
 const FULL_BURST_BYTES: usize = 96 << 10;
 const FULL_BURSTS_BEFORE_READING_AHEAD: u32 = 4;
+/// The bursts that one iteration takes if all of their frames are forwarded, so that they share its fixed cost.
+const FORWARDED_BURSTS: usize = 4;
 /// The capacity of the read-ahead queue, which is half of the smallest usual ring.
 const READ_AHEAD_FRAMES: usize = 512;
 /// A GSO frame counts as this many, because its pool is small.
@@ -80,6 +83,19 @@ impl<N: Nic, S: ControlPlane> Worker<N, S> {
             return self.receive_under_load(now_us, frames);
         }
 
+        let forwarded = self.io.counters.forwarded;
+        let has_received = self.receive_burst(now_us, frames);
+        for bursts in 1..FORWARDED_BURSTS {
+            if self.io.counters.forwarded - forwarded < (bursts * BURST) as u64 {
+                break;
+            }
+            self.receive_burst(now_us, frames);
+        }
+        has_received
+    }
+
+    #[inline(always)]
+    fn receive_burst(&mut self, now_us: u64, frames: &mut Burst<N::Frame>) -> bool {
         self.io.ports.lan_idle = self.io.ports.lan.receive(now_us, frames, &mut self.io.counters);
         let count = frames.len();
         if count == 0 {

@@ -79,12 +79,19 @@ impl Shard {
     /// Prefetches the connection most likely to match a key from `seek_forwarded`, and returns its ID.
     #[inline(always)]
     pub fn fetch_forwarded(&self, key: u32, prefetch: impl Fn(*const u8)) -> Option<u32> {
-        let id = self.forwarding.flows().likely_id(key)? / 2;
-        let first = std::ptr::from_ref(self.forwarding.all().get(id as usize)?).cast::<u8>();
+        self.likely_forwarded(key, prefetch).map(|origin| origin.id)
+    }
+
+    /// Like [`fetch_forwarded`](Self::fetch_forwarded), but also returns the direction. Different flows can have the
+    /// same key, so the caller must compare the connection's flow with the segment.
+    #[inline(always)]
+    pub fn likely_forwarded(&self, key: u32, prefetch: impl Fn(*const u8)) -> Option<Origin> {
+        let origin = origin(self.forwarding.flows().likely_id(key)?);
+        let first = std::ptr::from_ref(self.forwarding.all().get(origin.id as usize)?).cast::<u8>();
         prefetch(first);
         prefetch(first.wrapping_add(size_of::<Option<Forwarded>>() / 2));
         prefetch(first.wrapping_add(size_of::<Option<Forwarded>>() - 1));
-        Some(id)
+        Some(origin)
     }
 
     /// Returns the flow on which to forward an ICMP error to the sender of the segment that caused it.
