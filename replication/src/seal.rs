@@ -97,10 +97,12 @@ impl Sealer {
     /// Panics if `frame` is shorter than the plaintext header.
     #[must_use]
     pub fn seal(&mut self, nonces: &mut Nonces, frame: &mut [u8]) -> Trailer {
-        let mut trailer = Trailer::from([0; SEAL_BYTES]);
-        trailer.truncate(self.trailer_bytes());
-        self.seal_split(nonces, frame, &[], &mut trailer);
-        trailer
+        let mut datagram = [frame, &[0; SEAL_BYTES][..self.trailer_bytes()]].concat();
+        self.seal_split(nonces, &mut datagram, &[]);
+
+        let (sealed, trailer) = datagram.split_at(frame.len());
+        frame.copy_from_slice(sealed);
+        trailer.iter().copied().collect()
     }
 
     fn trailer_bytes(&self) -> usize {
@@ -110,16 +112,15 @@ impl Sealer {
         }
     }
 
-    /// Seals the frame that consists of `head` and `tail`. `head` is encrypted in place, and `out` receives the rest of
-    /// the datagram.
-    fn seal_split(&mut self, nonces: &mut Nonces, head: &mut [u8], tail: &[u8], out: &mut [u8]) {
+    /// Seals a frame that ends with `tail`. `datagram` starts with the rest of the frame, which is followed by space for
+    /// `tail` and the trailer.
+    fn seal_split(&mut self, nonces: &mut Nonces, datagram: &mut [u8], tail: &[u8]) {
         let ring = match &self.protection {
             Protection::Checksum => {
-                let mut checksum = crc32fast::Hasher::new();
-                checksum.update(head);
-                checksum.update(tail);
-                out[..tail.len()].copy_from_slice(tail);
-                return out[tail.len()..].copy_from_slice(&checksum.finalize().to_le_bytes());
+                let (frame, checksum) = datagram.split_at_mut(datagram.len() - CHECKSUM_BYTES);
+                let head_len = frame.len() - tail.len();
+                frame[head_len..].copy_from_slice(tail);
+                return checksum.copy_from_slice(&crc32fast::hash(frame).to_le_bytes());
             }
             Protection::Sealed(ring) => ring,
         };
@@ -130,9 +131,9 @@ impl Sealer {
                 ring.log(id, &self.address, generation).map(|key| (generation, key.expand()));
         }
         let (_, key) = self.cached.as_ref().expect("the key ring contains its own sealing key");
-        let (clear, text) = head.split_at_mut(CLEAR_BYTES);
-        let (sealed, rest) = out.split_at_mut(tail.len() + TAG_BYTES);
-        key.seal_split(nonce, clear, text, tail, sealed);
+        let (clear, rest) = datagram.split_at_mut(CLEAR_BYTES);
+        let (sealed, rest) = rest.split_at_mut(rest.len() - (SEAL_BYTES - TAG_BYTES));
+        key.seal_split(nonce, clear, sealed, tail);
         rest[..KEY_ID_BYTES].copy_from_slice(&id.0.to_le_bytes());
         rest[KEY_ID_BYTES..].copy_from_slice(&nonce.to_le_bytes());
     }
@@ -282,8 +283,8 @@ impl<'a> OutgoingFrame<'a> {
             out[length..][..part.len()].copy_from_slice(part);
             length += part.len();
         }
-        let (head, rest) = out.split_at_mut(length);
-        self.sealer.seal_split(self.nonces, head, tail, rest);
+        assert_eq!(out.len(), length + tail.len() + self.sealer.trailer_bytes());
+        self.sealer.seal_split(self.nonces, out, tail);
     }
 
     /// Builds the complete datagram in a new buffer.
