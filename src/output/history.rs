@@ -6,13 +6,13 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
-use admin::{Distribution, LatencyReport, Status};
+use admin::{Distribution, LatencyReport, Status, WorkerLatency};
 use serde::Serialize;
 
 pub const SAMPLES: usize = 300;
 
 /// Measurements for the interval since the previous sample.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Sample {
     pub unix_ms: u64,
     pub connections: u64,
@@ -25,6 +25,8 @@ pub struct Sample {
     /// Latency from receiving a segment to sending the response, or `None` if there was no such traffic.
     pub p50_ns: Option<u64>,
     pub p99_ns: Option<u64>,
+    /// The percentage of the time that each worker spent in busy polls.
+    pub worker_load: Vec<u64>,
 }
 
 /// Counter values at one point in time, from which the next sample's differences are computed.
@@ -37,6 +39,8 @@ struct Totals {
     packets_sent: u64,
     /// Packet counts, keyed by the upper bound of their latency bucket.
     latencies: HashMap<u64, u64>,
+    /// The total duration of each worker's busy polls.
+    busy_ns: Vec<u64>,
 }
 
 /// The retained samples, oldest first.
@@ -63,6 +67,7 @@ impl History {
                 .iter()
                 .map(|bucket| (bucket.to, bucket.count))
                 .collect(),
+            busy_ns: latency.workers.iter().map(busy_ns).collect(),
         };
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let (last, samples) = &mut *all;
@@ -77,8 +82,13 @@ impl History {
 
     pub fn samples(&self) -> Vec<Sample> {
         let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        all.1.iter().copied().collect()
+        all.1.iter().cloned().collect()
     }
+}
+
+fn busy_ns(worker: &WorkerLatency) -> u64 {
+    let buckets = worker.distributions.get("poll_ns").into_iter().flat_map(|polls| &polls.buckets);
+    buckets.map(|bucket| bucket.from.midpoint(bucket.to) * bucket.count).sum()
 }
 
 fn sample(before: &Totals, now: &Totals, connections: u64) -> Sample {
@@ -105,6 +115,11 @@ fn sample(before: &Totals, now: &Totals, connections: u64) -> Sample {
         };
         ends.find(reaches).map(|(end, _)| *end)
     };
+    let load = |(&before_ns, &now_ns): (&u64, &u64)| {
+        let busy_ns = now_ns.checked_sub(before_ns).unwrap_or(now_ns);
+        (busy_ns / 10 / elapsed_us).min(100)
+    };
+
     let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Sample {
         unix_ms: u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX),
@@ -115,6 +130,7 @@ fn sample(before: &Totals, now: &Totals, connections: u64) -> Sample {
         packets_sent: rate(before.packets_sent, now.packets_sent),
         p50_ns: percentile(50),
         p99_ns: percentile(99),
+        worker_load: before.busy_ns.iter().zip(&now.busy_ns).map(load).collect(),
     }
 }
 
@@ -133,6 +149,7 @@ mod tests {
             packets_received: bytes / 100,
             packets_sent: bytes / 50,
             latencies,
+            busy_ns: vec![bytes * 100_000, 0],
         }
     }
 
@@ -144,6 +161,7 @@ mod tests {
         assert_eq!((found.received, found.sent, found.connections), (2000, 4000, 7));
         assert_eq!((found.packets_received, found.packets_sent), (20, 40));
         assert_eq!((found.p50_ns, found.p99_ns), (Some(10), Some(900)));
+        assert_eq!(found.worker_load, [20, 0]);
         let reset = sample(&now, &totals(4_000_000, 5000, &[(20, 3)]), 7);
         assert_eq!((reset.received, reset.p99_ns), (0, Some(20)));
         assert_eq!(sample(&now, &totals(4_000_000, 0, &[]), 0).p50_ns, None);

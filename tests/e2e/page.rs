@@ -101,6 +101,10 @@ fn page_shows_a_takeover_as_it_happens() {
     browser.wait_for("sync", "not in sync");
     browser.wait_for("events", "took_over");
     browser.wait_for("throughput", "bit/s");
+    browser.wait_for("packets", "/s");
+    browser.wait_for("workers", " %");
+    // Only a logarithmic axis has grid lines that are a factor of ten apart.
+    browser.wait_for("latency-chart", "10 µs100 µs");
     browser.wait_for("problems", "Peer a is unreachable");
     browser.wait_for("throughput-chart", "takeover");
     lab.run(&["start", "a"]);

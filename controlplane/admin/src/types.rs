@@ -16,6 +16,12 @@ pub type Counters = BTreeMap<String, u64>;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Status {
     pub version: String,
+    /// How the program was compiled: `debug`, `release`, or `pgo` for profile-guided optimization.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub build: Option<String>,
+    /// The detection timeout that the node was started with.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub detection_timeout_ms: Option<u32>,
     /// The protocol and format versions that this node supports.
     #[serde(default)]
     pub versions: Versions,

@@ -27,11 +27,14 @@ pub struct Latency {
     /// Time from the start of the poll that produced a packet to its release from the gate, recorded for each packet
     /// that waited for a peer.
     pub gate_ns: Histogram<u64>,
-    /// Time from queuing a batch on the link to the start of the poll that received its confirmation, recorded once per
-    /// batch and including any retransmissions.
+    /// Time from the start of the poll that sent a batch to the start of the poll that received its confirmation,
+    /// recorded once per batch and including any retransmissions.
     pub link_rtt_ns: Histogram<u64>,
     /// Duration of each busy poll, up to the transmission of its last packet.
     pub poll_ns: Histogram<u64>,
+    /// Time between the starts of two polls beyond the planned wait, if that is at least 1 ms. Frames wait in the NIC
+    /// meanwhile, where the other histograms cannot time them.
+    pub stall_ns: Histogram<u64>,
     /// Number of segments, received or from the log, that each poll passed to its shards. Zeros are excluded.
     pub batch_segments: Histogram<u64>,
 }
@@ -39,12 +42,13 @@ pub struct Latency {
 impl Latency {
     /// Returns each histogram with its name. The name ends with the unit.
     #[must_use]
-    pub fn named(&self) -> [(&'static str, &Histogram<u64>); 5] {
+    pub fn named(&self) -> [(&'static str, &Histogram<u64>); 6] {
         [
             ("rx_to_tx_ns", &self.rx_to_tx_ns),
             ("gate_ns", &self.gate_ns),
             ("link_rtt_ns", &self.link_rtt_ns),
             ("poll_ns", &self.poll_ns),
+            ("stall_ns", &self.stall_ns),
             ("batch_segments", &self.batch_segments),
         ]
     }
@@ -61,9 +65,9 @@ impl Latency {
     }
 
     /// Returns the histograms in the same order as [`named`](Self::named).
-    fn all_mut(&mut self) -> [&mut Histogram<u64>; 5] {
-        let Latency { rx_to_tx_ns, gate_ns, link_rtt_ns, poll_ns, batch_segments } = self;
-        [rx_to_tx_ns, gate_ns, link_rtt_ns, poll_ns, batch_segments]
+    fn all_mut(&mut self) -> [&mut Histogram<u64>; 6] {
+        let Latency { rx_to_tx_ns, gate_ns, link_rtt_ns, poll_ns, stall_ns, batch_segments } = self;
+        [rx_to_tx_ns, gate_ns, link_rtt_ns, poll_ns, stall_ns, batch_segments]
     }
 }
 
@@ -74,6 +78,7 @@ impl Default for Latency {
             gate_ns: up_to(MAX_NS),
             link_rtt_ns: up_to(MAX_NS),
             poll_ns: up_to(MAX_NS),
+            stall_ns: up_to(MAX_NS),
             batch_segments: up_to(MAX_BATCH_SEGMENTS),
         }
     }
@@ -111,7 +116,7 @@ mod tests {
             histogram.saturating_record_n(1, index as u64 + 1);
         }
         let counts = latency.named().map(|(_, histogram)| histogram.len());
-        assert_eq!(counts, [1, 2, 3, 4, 5]);
+        assert_eq!(counts, [1, 2, 3, 4, 5, 6]);
         assert_eq!((latency.rx_to_tx_ns.len(), latency.poll_ns.len()), (1, 4));
     }
 }

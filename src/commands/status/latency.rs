@@ -10,11 +10,12 @@ use crate::output::text::{self, Table};
 const BAR_CHARS: f64 = 50.0;
 
 /// The name, title and sample description of each histogram, in the order of the packet path.
-const TITLES: [(&str, &str, &str); 5] = [
+const TITLES: [(&str, &str, &str); 6] = [
     ("rx_to_tx_ns", "rx to tx", "packets"),
     ("gate_ns", "in the gate", "packets"),
     ("link_rtt_ns", "link round trip", "batches"),
     ("poll_ns", "poll", "busy polls"),
+    ("stall_ns", "stalls", "late polls"),
     ("batch_segments", "segments per poll", "polls with segments"),
 ];
 

@@ -46,6 +46,13 @@ use crate::run::{
 };
 use config::{Cluster, KeySource, NodeConfig, versions};
 
+/// How this program was compiled. `scripts/pgo` sets the variable to the profile that it optimizes with.
+const BUILD: &str = match option_env!("PGO_PROFILE") {
+    _ if cfg!(debug_assertions) => "debug",
+    Some(profile) if !profile.is_empty() => "pgo",
+    _ => "release",
+};
+
 /// Time allowed for a poll loop to reply. A poll loop checks for queries every few iterations, so one that takes this
 /// long is stuck.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -56,6 +63,7 @@ pub struct Sources {
     configs: Arc<ConfigStore>,
     keys: KeySource,
     cores: Vec<u16>,
+    detection_timeout_ms: u32,
     clock: MonotonicClock,
     control: WakingSender<Request>,
     /// One channel per worker and group, ordered by group.
@@ -86,6 +94,7 @@ impl Sources {
             configs,
             keys,
             cores,
+            detection_timeout_ms: config.cluster.detection_timeout_ms,
             clock,
             control,
             workers,
@@ -211,6 +220,8 @@ impl AdminSource for Sources {
 
         Ok(Status {
             version: env!("CARGO_PKG_VERSION").into(),
+            build: Some(BUILD.into()),
+            detection_timeout_ms: Some(self.detection_timeout_ms),
             versions: versions::own(),
             required_features: self.configs.detours.features(),
             cluster: cluster.name.clone(),

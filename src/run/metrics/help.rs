@@ -24,6 +24,9 @@ fn other(name: &str) -> Option<&'static str> {
         "latency_link_rtt_ns" => "Time from sending a log batch to receiving its confirmation.",
         "latency_poll_ns" => "Duration of each busy iteration of the poll loop.",
         "latency_rx_to_tx_ns" => "Time from receiving a segment to sending the response.",
+        "latency_stall_ns" => {
+            "Delay of each iteration of the poll loop that started at least 1 ms late."
+        }
         "link_gate_discarded" => "Packets discarded from the gate after a role change.",
         "link_gate_held" => "Packets added to the gate.",
         "link_gate_refused" => "Packets rejected because the gate was full.",

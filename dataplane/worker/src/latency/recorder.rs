@@ -7,11 +7,14 @@ use replication::{GateQueue, Lsn};
 
 use super::Latency;
 use super::runs::{Run, Runs};
+use crate::clock::NS_PER_US;
 
 /// Maximum number of runs waiting in the gate or for the NIC. This allows a few per poll during a link round trip.
 const MAX_RUNS: usize = 1024;
 /// Maximum number of unconfirmed batches that are tracked. Further batches are not timed.
 const MAX_BATCHES: usize = 1024;
+/// Shorter gaps between two polls are ordinary work or timer slack.
+const MIN_STALL_US: u64 = 1_000;
 
 /// A worker's histograms, and the timestamps of packets and batches in flight.
 #[derive(Debug)]
@@ -80,6 +83,14 @@ impl Recorder {
         self.ready_ns = now_ns;
     }
 
+    /// Records the time since the previous poll began, of which the worker meant to wait for `planned_us`.
+    #[inline]
+    pub fn resumed(&mut self, gap_us: u64, planned_us: u64) {
+        if gap_us >= planned_us + MIN_STALL_US {
+            self.latency.stall_ns.saturating_record((gap_us - planned_us) * NS_PER_US);
+        }
+    }
+
     pub fn began_ns(&self) -> u64 {
         self.began_ns
     }
@@ -127,7 +138,8 @@ impl Recorder {
         if last > log.last {
             log.last = last;
             if log.batches.len() < MAX_BATCHES {
-                log.batches.push_back((last, now_ns));
+                // The batch left before `now_ns`, and may even have been confirmed by then.
+                log.batches.push_back((last, self.began_ns));
             }
         }
     }
@@ -220,11 +232,21 @@ mod tests {
         recorder.end(54_000, 2, true);
 
         let latency = recorder.latency();
-        assert_about(&latency.link_rtt_ns, 1, 47_000, 47_000);
+        assert_about(&latency.link_rtt_ns, 1, 49_000, 49_000);
         assert_about(&latency.gate_ns, 2, 50_000, 50_000);
         assert_about(&latency.rx_to_tx_ns, 2, 53_600, 53_600);
         assert_about(&latency.poll_ns, 2, 3_000, 4_000);
         assert_about(&latency.batch_segments, 1, 5, 5);
+    }
+
+    #[test]
+    fn stalls_exclude_planned_waits_and_short_gaps() {
+        let mut recorder = Recorder::new(1);
+        recorder.resumed(999, 0);
+        recorder.resumed(20_500, 20_000);
+        recorder.resumed(100, 20_000);
+        recorder.resumed(1_020_000, 20_000);
+        assert_about(&recorder.latency().stall_ns, 1, 1_000_000_000, 1_000_000_000);
     }
 
     #[test]
@@ -279,7 +301,7 @@ mod tests {
         recorder.begin(5_000);
         recorder.confirmed(0, Lsn(7));
         recorder.released(0, GateQueue::All, 1);
-        assert_about(&recorder.latency().link_rtt_ns, 1, 1_500, 1_500);
+        assert_about(&recorder.latency().link_rtt_ns, 1, 2_000, 2_000);
         assert!(recorder.latency().gate_ns.is_empty());
     }
 
