@@ -66,7 +66,7 @@ no-fast-path-connections | no_fast_path_crr  | stream_crr haproxy_crr   | -     
 # The proxies run in the middle of the stages that are compared with them.
 SHARED_STAGES=(
     no_fast_path flood tap_relay pmd_relay host relay_pair proxies forward_pair relay host_forward conntrackd dnat
-    pmd_forward tap_forward relay_1g flood_1g memif memif_pair single paired confirm_each confirm_late
+    pmd_forward plain_proxies plain_dnat tap_forward relay_1g flood_1g memif memif_pair single paired confirm_each confirm_late
     rule_early rule_all rule_none rule_all3 rule_majority tls_pair tls_proxies
 )
 
@@ -77,6 +77,7 @@ af-packet-upload    | veth_pair_up         | echo_up                | 0.9  | upl
 forward-requests    | forward_pair_rpc     | dnat_rpc               | 0.85 | forwarded 64 B requests over veth: pair / nftables DNAT
 tap-upload          | tap_up               | tap_down               | 0.8  | single node over net_tap: upload / download
 forward-packets     | forward_packets_pair | csum_packets           | 0.8  | forwarded 64 B packets over memif: pair / testpmd csum
+many-packets        | forward_packets_many | csum_packets           | 0.7  | forwarded 64 B packets of 100,000 connections over memif: single node / testpmd csum
 standby-requests    | standby_pair_rpc     | relay_pair_rpc         | -    | relayed 64 B requests: with a standby / without
 standby-download    | standby_pair_down    | relay_pair_down        | -    | relayed download: with a standby / without
 two-groups          | veth_g2_relay        | veth_g1_relay          | -    | relayed requests per core-second of the busier node over af_packet: two groups / pair

@@ -38,6 +38,15 @@ family pmd_forward load_lab_pair 'ping rpc down up crr' 'Holdfast pair over net_
 family tap_relay load_lab_pair 'idle ping rpc down up crr' 'Holdfast pair over net_tap, relay'
 family tap_forward load_lab_pair 'ping rpc down up crr' 'Holdfast pair over net_tap, forwarding'
 
+# The baselines on the network that net_af_packet needs.
+stage_plain_proxies() { LAB_OFFLOADS=off stage_proxies; }
+stage_plain_dnat() { LAB_OFFLOADS=off stage_dnat; }
+load_nginx() { "measure_stream_$1"; }
+load_dnat() { "measure_dnat_$1"; }
+
+family plain_proxies load_nginx 'down up' 'nginx stream without offloads'
+family plain_dnat load_dnat 'down up' 'NAT in nftables without offloads'
+
 # --- conntrackd ---
 
 stage_conntrackd() {

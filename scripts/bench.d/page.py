@@ -1,4 +1,4 @@
-"""Writes tables.md and performance.svg from the results of scripts/bench.
+"""Writes tables.md, ranges.md and performance.svg from the results of scripts/bench.
 
 usage: page.py LAYOUT RESULTS DIRECTORY, where LAYOUT is the output of page_layout, and RESULTS that of --json.
 """
@@ -6,6 +6,7 @@ usage: page.py LAYOUT RESULTS DIRECTORY, where LAYOUT is the output of page_layo
 import json
 import math
 import sys
+from collections.abc import Callable
 from html import escape
 from pathlib import Path
 from typing import Any
@@ -39,7 +40,7 @@ def columns_of(table: Table) -> list[str]:
     return list(next(iter(table.values())))
 
 
-def format_cell(cell: Comparison) -> str:
+def format_median(cell: Comparison) -> str:
     if not cell:
         return "not measured"
 
@@ -47,10 +48,14 @@ def format_cell(cell: Comparison) -> str:
     value = f"{rounded:,.12g}{UNITS.get(cell['unit'], '/s')}"
     if cell["unit"] == "%":
         return value
-    return f"{value}<br>**{cell['ratio']:.2f}** ({cell['min']:.2f} to {cell['max']:.2f})"
+    return f"{value}<br>**{cell['ratio']:.2f}**"
 
 
-def format_table(title: str, table: Table) -> str:
+def format_range(cell: Comparison) -> str:
+    return f"{cell['min']:.2f} to {cell['max']:.2f}" if cell else "not measured"
+
+
+def format_table(title: str, table: Table, format_cell: Callable[[Comparison], str]) -> str:
     columns = columns_of(table)
     lines = [f"## {title}", "", f"| | {' | '.join(columns)} |", "|---|" + "---:|" * len(columns)]
     for label, row in table.items():
@@ -128,9 +133,10 @@ def main() -> None:
     layout, results = (json.loads(Path(name).read_text()) for name in sys.argv[1:3])
     tables = load_tables(layout, results["comparisons"])
 
-    text = "".join(format_table(title, table) for title, table in tables.items())
-    text += "{machine[fingerprint]}; {runs_each} rounds of {seconds_each} s; commit {commit}\n".format_map(results)
-    Path(sys.argv[3], "tables.md").write_text(text, encoding="utf-8")
+    method = "{machine[fingerprint]}; {runs_each} rounds of {seconds_each} s; commit {commit}\n".format_map(results)
+    for name, format_cell in (("tables.md", format_median), ("ranges.md", format_range)):
+        text = "".join(format_table(title, table, format_cell) for title, table in tables.items())
+        Path(sys.argv[3], name).write_text(text + method, encoding="utf-8")
     Path(sys.argv[3], "performance.svg").write_text(draw_chart(tables), encoding="utf-8")
 
 

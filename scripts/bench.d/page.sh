@@ -35,6 +35,7 @@ page_row memif-upload paired_up single_up 'upload to the discard service'
 
 page_table 'A pair over net_memif, relative to testpmd' 'packets|@|rate'
 page_row forward forward_packets_pair csum_packets 'forwarded 64 B packets'
+page_row many forward_packets_many csum_packets 'the same with 100,000 connections, on a single node'
 
 page_table 'Forwarding, relative to the better of nginx and HAProxy' "${PROXY_COLUMNS[@]}"
 page_row net-af-packet-forward pmd_forward 'stream haproxy' 'DPDK net_af_packet'
@@ -48,6 +49,11 @@ page_row net-af-packet-relay pmd_relay 'stream haproxy' 'DPDK net_af_packet'
 page_row net-tap-relay tap_relay 'stream haproxy' 'DPDK net_tap'
 page_row socket-relay relay_pair 'stream haproxy' 'packet socket'
 page_row host-relay host 'stream haproxy' 'host mode'
+
+page_table 'Bulk without offloads, relative to nginx on the same network' 'download|@_down|download' 'upload|@_up|upload'
+page_row no-offloads-nat plain_dnat plain_proxies 'NAT in nftables, without replication'
+page_row no-offloads-forward pmd_forward plain_proxies 'DPDK net_af_packet, forwarding'
+page_row no-offloads-relay pmd_relay plain_proxies 'DPDK net_af_packet, relaying'
 
 page_table 'Forwarding, relative to nftables with conntrackd' "${PROXY_COLUMNS[@]}"
 page_row host-conntrackd host_forward conntrackd 'host mode'
