@@ -4,11 +4,15 @@
 //! `report` renders them. The crate `probe` has the clients that verify a service across a failover.
 
 mod backend;
+pub mod bare;
 mod cli;
 mod load;
 pub mod nic;
 mod report;
 mod result;
+pub mod serve;
 mod system;
+mod wire;
 
 pub use cli::main;
+pub use system::pin;

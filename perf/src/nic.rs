@@ -1,17 +1,24 @@
-//! Opens a NIC for a single poll loop, based on command-line options and a hardware profile.
+//! Opens a NIC for one or more poll loops, based on command-line options and a hardware profile.
 
 use std::path::Path;
+use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::Context;
-use dpdk::{Eal, EalConfig, LongFrames, Mempool, Port, PortConfig, PortError, QueuePair};
+use anyhow::{Context, ensure};
+use dpdk::{Eal, EalConfig, LongFrames, Mempool, Port, PortConfig, PortError, Steering};
+use engine::hash::RSS_KEY;
+use engine::wire::ethernet::Mac;
 use hw_profiles::{Attach, Profile};
+use worker::DpdkNic;
 
 /// Time within which a memif server is expected to accept a client.
 const MEMIF_ACCEPT_TIMEOUT: Duration = Duration::from_millis(200);
 /// Total time to keep retrying the connection to a memif server.
 const MEMIF_RETRY_TIMEOUT: Duration = Duration::from_secs(3);
+const TAP_DRIVER: &str = "net_tap";
+/// The number of hash values that are dealt out to the threads. Nearly every NIC's RSS table has this many entries.
+const STEERING_BUCKETS: u16 = 64;
 
 /// Parameters for opening a NIC.
 #[derive(Debug, Clone, Copy)]
@@ -22,32 +29,38 @@ pub struct Request<'a> {
     pub profile: &'a str,
     /// A file that overrides individual keys of the profile.
     pub profile_file: Option<&'a Path>,
+    /// The Linux bridge that a TAP device joins.
+    pub bridge: Option<&'a str>,
     /// Maximum IP packet size in bytes.
     pub mtu: u16,
-    /// CPU core to run on.
-    pub core: Option<u16>,
+    /// The number of poll loops.
+    pub threads: u16,
     /// DPDK file prefix, which separates this process from other DPDK processes on the host.
     pub file_prefix: &'a str,
     /// Memory for DPDK in MiB. Overrides the value in the profile.
     pub memory_mib: Option<u32>,
 }
 
-/// An open NIC with one queue pair.
+/// An open NIC.
 #[derive(Debug)]
 pub struct Nic {
+    pub eal: Eal,
     pub port: Port,
-    pub queues: QueuePair,
+    /// Each thread's handle. Only the first ones have queues if the device has too few.
+    pub shares: Vec<DpdkNic>,
+    /// Selects the thread that handles a flow.
+    pub steering: Steering,
     pub pool: Mempool,
     pub profile: Profile,
 }
 
 impl Nic {
-    /// Initializes the EAL on the calling thread, pins the thread, and opens the NIC.
+    /// Initializes the EAL and opens the NIC.
     ///
     /// # Errors
     /// Fails if the request is invalid or the host lacks a required resource. The message suggests a fix.
     pub fn open(request: &Request<'_>) -> anyhow::Result<Nic> {
-        let Request { device, profile: name, mtu, .. } = *request;
+        let Request { device, profile: name, mtu, threads, .. } = *request;
         let mut warnings = Vec::new();
         let profile = hw_profiles::load_with_warnings(name, request.profile_file, &mut warnings);
         // Print the warnings first, since they may explain why the profile is invalid.
@@ -55,43 +68,70 @@ impl Nic {
             eprintln!("warning: {warning}");
         }
         let profile = profile?;
+        let is_tap = profile.device.driver == TAP_DRIVER;
+        ensure!(is_tap || request.bridge.is_none(), "invalid --bridge: requires --profile net_tap");
+
         let unsupported_mtu = || format!("profile {name} does not support an MTU of {mtu}");
-        let config =
-            PortConfig::from_profile(&profile, 0, device, 1, mtu).with_context(unsupported_mtu)?;
-        let mempool = config.mempool(&profile).with_context(unsupported_mtu)?;
+        let mut config = PortConfig::from_profile(&profile, 0, device, threads, mtu)
+            .with_context(unsupported_mtu)?;
+        config.rss_key = (config.queues > 1).then_some(RSS_KEY);
+        let mut mempool = config.mempool(&profile).with_context(unsupported_mtu)?;
+        mempool.mbufs += u32::from(threads - config.queues) * profile.mempool.mbufs;
+        let steering = Steering::new(&RSS_KEY, STEERING_BUCKETS, threads);
+
         let eal = start_eal(request, &profile)?;
-        // Pin only after initializing the EAL, so that its helper threads do not inherit this core.
-        if let Some(core) = request.core {
-            crate::system::pin(core)?;
-        }
         let open = || -> anyhow::Result<_> {
             let pool = Mempool::new(&eal, "load", &mempool)?;
             // Without large buffers, GSO segments from the kernel would be dropped.
             let gso_frames = match profile.device.is_interface() {
-                true => LongFrames::new(&eal, &profile, device, 1)?,
+                true => LongFrames::new(&eal, &profile, device, threads)?,
                 false => LongFrames::default(),
             };
-            let port = open_port(&eal, &config, &pool, gso_frames, device.contains("role=client"))?;
-            Ok((port, pool))
+            let steering = (threads > 1).then_some(steering);
+            let open = || Port::open_steered(&eal, &config, &pool, gso_frames, steering);
+            Ok((open_port(open, device.contains("role=client"))?, pool))
         };
         let (mut port, pool) = open().with_context(|| request.describe())?;
-        let queues = port.take_queues().into_iter().next().context("the device has no queues")?;
-        Ok(Nic { port, queues, pool, profile })
+
+        let mac = Mac(port.mac()?);
+        if is_tap {
+            connect_tap(request, mac)?;
+        }
+        let mut queues = port.take_queues().into_iter();
+        let shares = (0..threads).map(|_| DpdkNic::new(&port, mac, queues.next(), pool)).collect();
+        Ok(Nic { eal, port, shares, steering, pool, profile })
     }
+}
+
+/// Configures the kernel's end of a TAP device. DPDK gives both ends the same MAC address, so a bridge would keep the
+/// generator's frames for itself.
+fn connect_tap(request: &Request<'_>, Mac(mut mac): Mac) -> anyhow::Result<()> {
+    // A bridge adopts the lowest address among its ports, and this one must not displace it.
+    mac[0] = if mac[0] == 0xfe { 0xfa } else { 0xfe };
+    let mac = mac.map(|byte| format!("{byte:02x}")).join(":");
+
+    let mut ip = Command::new("ip");
+    ip.args(["link", "set", "dev", request.device, "address", &mac, "up"]);
+    ip.args(request.bridge.into_iter().flat_map(|bridge| ["master", bridge]));
+    let output = ip.output().context("cannot run ip; install iproute2")?;
+    ensure!(
+        output.status.success(),
+        "cannot configure TAP device {}: {}; check that --bridge names an existing Linux bridge",
+        request.device,
+        String::from_utf8_lossy(&output.stderr).trim()
+    );
+    Ok(())
 }
 
 /// Opens the port, retrying for memif clients. A memif server rejects a new client until it detects that the previous
 /// one has disconnected, and the DPDK driver tries only once.
-fn open_port(
-    eal: &Eal,
-    config: &PortConfig,
-    pool: &Mempool,
-    gso_frames: LongFrames,
+pub(crate) fn open_port(
+    open: impl Fn() -> Result<Port, PortError>,
     is_memif_client: bool,
 ) -> Result<Port, PortError> {
     let start = Instant::now();
     loop {
-        let port = Port::open_with(eal, config, pool, gso_frames)?;
+        let port = open()?;
         let attempt_start = Instant::now();
         while is_memif_client && !port.link()?.up && attempt_start.elapsed() < MEMIF_ACCEPT_TIMEOUT
         {

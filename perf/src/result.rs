@@ -3,6 +3,7 @@
 //! Field names include their units. A value that was not measured is `null`, never zero. Fields may be added without
 //! changing [`SCHEMA`], but removing a field or changing its meaning requires a new version.
 
+pub mod limit;
 pub mod machine;
 
 use std::{collections::BTreeMap, fs, path::Path, str};
@@ -16,6 +17,7 @@ use hdrhistogram::{
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+pub use crate::result::limit::Limit;
 pub use crate::result::machine::Machine;
 
 /// Version of the result format that this program writes and reads.
@@ -32,7 +34,7 @@ pub struct RunResult {
     pub machine: Machine,
     /// The user's name for the run, shown in legends and tables.
     pub label: String,
-    /// Name of the subcommand: `rpc`, `bulk`, `crr` or `idle`.
+    /// Name of the subcommand: `rpc`, `bulk`, `crr` or `idle`. A sweep also has `packets`.
     pub command: String,
     /// Either `kernel` or the name of the hardware profile, such as `memif` or `af_packet`.
     pub backend: String,
@@ -64,10 +66,28 @@ pub struct RunResult {
     /// Only `sweep --node` measures this, in the runs before the failover.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub nodes: Vec<NodeResult>,
+    #[serde(default)]
+    pub generator: Option<GeneratorLoad>,
+    /// What kept the rate from being higher. Only `sweep` sets this, unless a run sustains its offered load.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub limited_by: Option<Limit>,
+}
+
+/// The load of the generator during a run.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub struct GeneratorLoad {
+    pub threads: u16,
+    /// The time in which the busiest thread was not waiting.
+    pub busy_ns: u64,
+    /// The most by which any thread missed a deadline.
+    pub late_ns: u64,
+    /// The fraction of the time in which the cores of the generator's machine were busy with any program.
+    pub machine_busy: Option<f64>,
 }
 
 /// What a Holdfast node recorded during a run.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct NodeResult {
     pub name: String,
     /// The role at the end of the run.
@@ -78,6 +98,16 @@ pub struct NodeResult {
     pub histograms: BTreeMap<String, LatencySummary>,
     /// The packets that the kernel forwarded, which no histogram includes.
     pub untimed_packets: u64,
+    pub version: Option<String>,
+    /// How the node was compiled: `debug`, `release` or `pgo`.
+    pub build: Option<String>,
+    pub detection_timeout_ms: Option<u64>,
+    /// Whether the cluster was in sync, and kept its roles, during the whole run.
+    pub stayed_in_sync: Option<bool>,
+    /// The total duration of each worker's busy polls.
+    pub busy_ns: Vec<u64>,
+    /// The packets that the node received on the service LAN. A GSO segment counts as one.
+    pub packets: Option<u64>,
 }
 
 /// Connection outcomes of a run.
@@ -233,7 +263,50 @@ pub struct Failures {
     pub count: u64,
 }
 
+impl NodeResult {
+    pub fn is_primary(&self) -> bool {
+        self.role == "primary"
+    }
+}
+
 impl RunResult {
+    /// Creates the result of a run on this machine that has measured nothing.
+    ///
+    /// # Errors
+    /// Fails if the machine cannot be identified.
+    pub fn new(
+        label: String,
+        command: &str,
+        backend: &str,
+        parameters: Value,
+    ) -> anyhow::Result<Self> {
+        Ok(RunResult {
+            schema: SCHEMA,
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            machine: Machine::read()?,
+            label,
+            command: command.to_owned(),
+            backend: backend.to_owned(),
+            parameters,
+            started_unix_us: 0,
+            duration_us: 0,
+            connections: Connections::default(),
+            requests: 0,
+            bytes_up: 0,
+            bytes_down: 0,
+            requests_per_second: 0.0,
+            throughput_bps: 0.0,
+            latency_ns: None,
+            timeline: Vec::new(),
+            stalls: None,
+            marks: Vec::new(),
+            failures: Vec::new(),
+            nodes: Vec::new(),
+            generator: None,
+            limited_by: None,
+        })
+    }
+
     /// Reads a file that contains one result or an array of results.
     ///
     /// # Errors

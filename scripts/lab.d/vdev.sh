@@ -11,6 +11,15 @@ profile_of() {
     esac
 }
 
+# lab_profile_of VDEV: like profile_of, but also accepts net_memif, to which only a DPDK program can connect.
+lab_profile_of() {
+    case $1 in
+    net_memif | memif) echo memif ;;
+    *) (profile_of "$1") 2>/dev/null ||
+        die "invalid --vdev '$1': expected 'net_af_packet', 'net_tap', 'net_memif' or 'packet_socket'" ;;
+    esac
+}
+
 # Prints the drivers that node a has opened.
 print_drivers() {
     "$HOLDFAST" status --json -s "$LAB_DIR/a.sock" | jq -r '

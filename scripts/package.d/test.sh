@@ -47,8 +47,10 @@ test_package() (
     inside holdfast check -c "$NODE"
     say "holdfast lab"
     inside sh -c 'holdfast lab up && holdfast lab down'
-    say "holdfast lab report"
-    inside holdfast lab report
+    for vdev in net_af_packet net_tap net_memif; do
+        say "holdfast lab report --vdev $vdev"
+        inside holdfast lab report --vdev "$vdev" --duration 1
+    done
     say "holdfast try"
     inside holdfast try
     test_bond "$EXAMPLE"

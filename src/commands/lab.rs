@@ -21,7 +21,7 @@ use tempfile::TempDir;
 use crate::cli::LabArgs;
 
 /// The embedded scripts and the files that they source.
-const SCRIPTS: [(&str, &str); 16] = [
+const SCRIPTS: [(&str, &str); 18] = [
     ("lab", include_str!("../../scripts/lab")),
     ("demo", include_str!("../../scripts/demo")),
     ("report", include_str!("../../scripts/report")),
@@ -29,7 +29,9 @@ const SCRIPTS: [(&str, &str); 16] = [
     ("clients.sh", include_str!("../../scripts/clients.sh")),
     ("servers.sh", include_str!("../../scripts/servers.sh")),
     ("lab.d/host.sh", include_str!("../../scripts/lab.d/host.sh")),
+    ("lab.d/memif.sh", include_str!("../../scripts/lab.d/memif.sh")),
     ("lab.d/renumber.sh", include_str!("../../scripts/lab.d/renumber.sh")),
+    ("lab.d/report.sh", include_str!("../../scripts/lab.d/report.sh")),
     ("lab.d/routed.sh", include_str!("../../scripts/lab.d/routed.sh")),
     ("lab.d/tls.sh", include_str!("../../scripts/lab.d/tls.sh")),
     ("lab.d/trouble.sh", include_str!("../../scripts/lab.d/trouble.sh")),

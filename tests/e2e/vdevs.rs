@@ -11,29 +11,99 @@ fn assert_driver(lab: &Lab, node: &str, driver: &str) {
     assert_eq!(drivers, [driver, driver]);
 }
 
+/// Runs a short `holdfast lab report`. Returns the results, and checks what the terminal and the page have in common.
+fn report(lab: &Lab, vdev: &str, expected: &[&str]) -> Value {
+    let mut report = std::process::Command::new(harness::holdfast_path());
+    report.args(["lab", "report", "--vdev", vdev, "--html", "it's.html", "--json", "r.json"]);
+    report.args("-n 4 --duration 0.3 --rates 500".split(' '));
+    if vdev != "net_memif" {
+        report.args(["--failover-duration", "3"]);
+    }
+    report.env("LAB_DIR", lab.file("")).env("LAB_DETECTION_MS", "500");
+    let text = harness::stdout_of(report.current_dir(lab.scratch("")));
+
+    let html = String::from_utf8(lab.read("it's.html")).unwrap();
+    let node = format!("Node a (primary) on {vdev}");
+    let common = [&node, "in the gate", "per poll", "PASSED", "detection timeout 500 ms"];
+    for part in common.iter().chain(expected) {
+        assert!(text.contains(part) && html.contains(part), "{part}: {text}");
+    }
+    assert!(!lab.file("").exists(), "the lab was not removed");
+
+    let runs: Value = serde_json::from_slice(&lab.read("r.json")).unwrap();
+    let gated = count(&runs[1]["nodes"][0]["histograms"]["gate_ns"]["count"]);
+    assert!(gated >= count(&runs[1]["requests"]).max(1), "{gated}");
+    for name in ["requests", "connections", "download", "upload"] {
+        assert_forwarded_and_relayed(&runs, name);
+    }
+    runs
+}
+
+fn assert_forwarded_and_relayed(runs: &Value, workload: &str) {
+    for mode in ["forwarded", "relayed"] {
+        let name = format!(": {mode} {workload}");
+        let is_wanted = |run: &&Value| run["label"].as_str().unwrap().ends_with(&name);
+        let run = items(runs).iter().find(is_wanted).unwrap_or_else(|| panic!("no run{name}"));
+
+        let primary = &run["nodes"][0];
+        assert!(
+            run["throughput_bps"].as_f64() > Some(0.0) && run["limited_by"].is_string(),
+            "{name}"
+        );
+        assert!(count(&primary["packets"]) > count(&run["requests"]), "{name}");
+        assert!(count(&primary["busy_ns"][0]) > 0, "{name}");
+    }
+}
+
 #[test]
-fn report_has_the_killed_primarys_histograms_on_both_vdevs() {
+fn report_has_all_rates_and_a_verified_failover_on_both_vdevs() {
     let _alone = harness::run_alone();
     let lab = Lab::up();
     assert!(lab.sh("! holdfast lab report 2>&1").contains("a lab is already up"));
     lab.run(&["down"]);
 
     for vdev in ["net_af_packet", "net_tap"] {
-        let mut report = std::process::Command::new(harness::holdfast_path());
-        report.args(["lab", "report", "--vdev", vdev, "--html", "it's.html", "--json", "r.json"]);
-        report.args("-n 4 --duration 0.3 --rates 500 --failover-duration 3".split(' '));
-        report.env("LAB_DIR", lab.file("")).env("LAB_DETECTION_MS", "500");
-        let text = harness::stdout_of(report.current_dir(lab.scratch("")));
-
-        let html = String::from_utf8(lab.read("it's.html")).unwrap();
-        for part in [&format!("Node a (primary) on {vdev}"), "in the gate", "per poll", "PASSED"] {
-            assert!(text.contains(part) && html.contains(part), "{part}: {text}");
-        }
-        let runs: Value = serde_json::from_slice(&lab.read("r.json")).unwrap();
-        let gated = count(&runs[1]["nodes"][0]["histograms"]["gate_ns"]["count"]);
-        assert!(gated >= count(&runs[1]["requests"]).max(1), "{gated}");
+        let runs = report(&lab, vdev, &["node b took over from node a"]);
         assert!(count(&runs[2]["stalls"]["max_us"]) >= 400_000, "the primary was not killed");
-        assert!(!lab.file("").exists(), "the lab was not removed");
+    }
+}
+
+#[test]
+fn report_over_memif_adds_bare_packets_and_omits_the_failover() {
+    let _alone = harness::run_alone();
+    let lab = Lab::up();
+    lab.run(&["down"]);
+
+    let runs = report(&lab, "net_memif", &["forwarded 64 B packets", "There is no failover"]);
+    let packets = items(&runs).last().unwrap();
+    let returned = count(&packets["requests"]);
+    assert!(returned > 0 && returned <= count(&packets["nodes"][0]["packets"]), "{returned}");
+}
+
+/// A TAP device has one queue, through which the other thread must send. `net_af_packet` has a queue for each thread.
+#[test]
+fn dpdk_generator_sweeps_with_two_threads() {
+    let _alone = harness::run_alone();
+    let lab = Lab::up_with(&["--vdev", "net_af_packet"]).with_slow_detection();
+    lab.run(&["start"]);
+    lab.sh("ip link add load0 up type veth peer name load1 && ip link set load1 master lan up");
+
+    for device in ["net_tap --device tap9 --bridge lan", "net_af_packet --device load0"] {
+        lab.sh(&format!(
+            "holdfast-perf sweep --profile {device} --address 10.77.0.60/24 --threads 2 --target {ECHO} \
+             -n 9 --duration 0.3 --rates 300 --service built-in=7,9,19 --html r.html --json r.json"
+        ));
+
+        let runs: Value = serde_json::from_slice(&lab.read("r.json")).unwrap();
+        assert_eq!(items(&runs).len(), 6);
+        assert_eq!(
+            (count(&runs[0]["connections"]["alive"]), count(&runs[0]["generator"]["threads"])),
+            (9, 2)
+        );
+        assert!(
+            items(&runs).iter().all(|run| run["throughput_bps"].as_f64() > Some(0.0)),
+            "{device}"
+        );
     }
 }
 

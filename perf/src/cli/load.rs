@@ -225,6 +225,9 @@ pub struct BackendArgs {
     /// File that overrides individual keys of the profile
     #[arg(long, value_name = "FILE", conflicts_with = "kernel")]
     pub profile_file: Option<PathBuf>,
+    /// Linux bridge to which the TAP device of the profile net_tap is added
+    #[arg(long, value_name = "NAME", conflicts_with = "kernel")]
+    pub bridge: Option<String>,
     /// Address and prefix length of the generator
     #[arg(long, value_name = "ADDRESS/LEN", conflicts_with = "kernel")]
     pub address: Option<Network>,
@@ -241,7 +244,19 @@ pub struct BackendArgs {
     #[arg(long, value_name = "PORT", conflicts_with = "kernel",
           value_parser = clap::value_parser!(u16).range(1..))]
     pub echo_port: Option<u16>,
-    /// CPU core to run on
+    /// Also run a discard service on this port
+    #[arg(long, value_name = "PORT", conflicts_with = "kernel",
+          value_parser = clap::value_parser!(u16).range(1..))]
+    pub discard_port: Option<u16>,
+    /// Also run a service that endlessly sends the pattern on this port
+    #[arg(long, value_name = "PORT", conflicts_with = "kernel",
+          value_parser = clap::value_parser!(u16).range(1..))]
+    pub stream_port: Option<u16>,
+    /// Number of threads, which share the connections and the rate
+    #[arg(long, value_name = "COUNT", default_value_t = 1,
+          value_parser = clap::value_parser!(u16).range(1..=64))]
+    pub threads: u16,
+    /// CPU core of the first thread; further threads use the following cores
     #[arg(long, value_name = "N")]
     pub core: Option<u16>,
     /// Maximum IP packet size

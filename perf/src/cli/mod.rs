@@ -16,6 +16,8 @@ use self::sweep::SweepArgs;
 use crate::backend::engine::Unreachable;
 use crate::load::run;
 use crate::report;
+use crate::serve::{self, ServeArgs};
+use crate::wire::{self, WireArgs};
 
 /// Load generator and benchmark for TCP servers. Uses either Holdfast's TCP stack over DPDK or kernel sockets.
 ///
@@ -70,13 +72,21 @@ pub enum Command {
     Failover(FailoverArgs),
     /// Sweep the offered load, kill the primary once, and write one HTML report
     ///
-    /// Runs the rpc workload in a closed loop to find the maximum rate, then at several fixed rates, and finally at a
-    /// moderate rate while the kill command runs. The sweep stops at the first run that fails. It exits with code 1 if
-    /// a connection was lost, data was corrupted or the kill command failed, and still writes the partial results.
+    /// Runs the rpc workload in a closed loop to find the maximum rate, and then at several fixed rates. Next, it
+    /// measures the maximum rates of each --service. Finally, it sends a moderate rate while the kill command runs.
+    ///
+    /// The sweep stops at the first run that fails. It exits with code 1 if a connection was lost, data was corrupted,
+    /// or the kill command failed or did not change the primary, and still writes the partial results.
     #[command(after_help = "Example: holdfast-perf sweep --kernel --target 10.77.0.100:7 \
         --node 'ssh left holdfast' --node 'ssh right holdfast' \
         --kill 'ssh left systemctl kill -s KILL holdfast' --html report.html")]
     Sweep(SweepArgs),
+    /// Run a backend for the workloads: an echo, a discard and a stream service
+    #[command(after_help = "Example: holdfast-perf serve --listen 10.77.0.20")]
+    Serve(ServeArgs),
+    /// Pass frames between two memif devices
+    #[command(hide = true)]
+    Wire(WireArgs),
     Probe(Probe),
     /// Summarize, compare and plot the results of earlier runs
     Report(report::ReportArgs),
@@ -94,6 +104,8 @@ pub enum Command {
 pub fn main() -> ExitCode {
     let outcome = match Cli::parse().command {
         Command::Probe(args) => probe::run(&args.command),
+        Command::Serve(args) => serve::run(&args).map(|()| ExitCode::SUCCESS),
+        Command::Wire(args) => wire::run(&args).map(|never| match never {}),
         Command::Report(args) => report::run(&args),
         Command::Draw(args) => report::draw(&args),
         Command::Completions(args) => manual::completions(&args),

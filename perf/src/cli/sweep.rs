@@ -2,15 +2,15 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::str::FromStr;
 use std::time::Duration;
 
-use clap::{Arg, Args};
+use clap::Args;
 
 use super::load::{BackendArgs, ExchangeArgs, OpeningArgs, rate, seconds};
 
 /// Arguments of `sweep`.
 #[derive(Debug, Args)]
-#[command(mut_args = hide_dpdk_option)]
 pub struct SweepArgs {
     /// Address and port of the service
     #[arg(long, value_name = "IP:PORT")]
@@ -20,9 +20,25 @@ pub struct SweepArgs {
     pub kill: Option<String>,
     /// Shell command that runs `holdfast` on a node, such as 'ssh left holdfast'; repeat it for each node
     ///
-    /// The sweep appends `status` and its options, and adds the node's own histograms to the report.
+    /// The sweep appends `status` and its options. It adds the node's load and histograms to the report, and verifies
+    /// that the kill changed the primary. To select a socket, use 'HOLDFAST_SOCKET=PATH holdfast'.
     #[arg(long, value_name = "COMMAND")]
     pub node: Vec<String>,
+    /// Also measure the maximum rates of a service at the target's address; repeat it for each service
+    ///
+    /// The first port gets requests and new connections. The other two are optional, get an upload and a download,
+    /// and must lead to the discard and stream ports of `holdfast-perf serve`.
+    #[arg(long, value_name = "NAME=PORT[,DISCARD,STREAM]")]
+    pub service: Vec<Service>,
+    /// Also measure how many 64-byte packets this port of the target's address forwards
+    ///
+    /// The port's pool must forward to the generator's own address. Requires --device, IPv4 and a single thread.
+    #[arg(long, value_name = "PORT", conflicts_with = "kernel",
+          value_parser = clap::value_parser!(u16).range(1..))]
+    pub packets: Option<u16>,
+    /// Remark about the setup, which the report shows at the top; can be repeated
+    #[arg(long, value_name = "TEXT")]
+    pub note: Vec<String>,
     /// File for the self-contained HTML report
     #[arg(long, value_name = "FILE")]
     pub html: PathBuf,
@@ -35,7 +51,7 @@ pub struct SweepArgs {
     /// Comma-separated request rates of the steps [default: 10, 25, 50, 75, 90 and 100 % of the maximum]
     #[arg(long, value_name = "PER_SECOND", value_delimiter = ',', value_parser = rate)]
     pub rates: Vec<f64>,
-    /// Duration of the closed-loop run and of each step
+    /// Duration of each run except the failover run
     #[arg(long, value_name = "SECONDS", value_parser = run_length, default_value = "3")]
     pub duration: Duration,
     /// Duration of the failover run; the kill command starts after a quarter of it
@@ -60,11 +76,36 @@ pub struct SweepArgs {
     pub backend: BackendArgs,
 }
 
-/// The help omits the DPDK options because a sweep requires kernel sockets.
-fn hide_dpdk_option(arg: Arg) -> Arg {
-    let applies = arg.get_help_heading() != Some("Backend")
-        || ["kernel", "bind", "ports", "core"].contains(&arg.get_id().as_str());
-    arg.hide(!applies)
+/// The ports at the target's address that lead to one set of backends.
+#[derive(Debug, Clone)]
+pub struct Service {
+    pub name: String,
+    pub requests: u16,
+    pub bulk: Option<BulkPorts>,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub struct BulkPorts {
+    pub discard: u16,
+    pub stream: u16,
+}
+
+impl FromStr for Service {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let parse = || {
+            let (name, ports) = text.rsplit_once('=').filter(|(name, _)| !name.is_empty())?;
+            let ports = ports.split(',').map(|port| port.parse().ok().filter(|port| *port > 0));
+            let (requests, bulk) = match ports.collect::<Option<Vec<u16>>>()?[..] {
+                [requests] => (requests, None),
+                [requests, discard, stream] => (requests, Some(BulkPorts { discard, stream })),
+                _ => return None,
+            };
+            Some(Service { name: name.to_owned(), requests, bulk })
+        };
+        parse().ok_or_else(|| "expected a name and one or three ports, such as web=7,9,19".into())
+    }
 }
 
 /// Parses a duration that covers at least one step of the timeline.

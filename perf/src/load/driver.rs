@@ -21,6 +21,8 @@ const DRAIN_NS: u64 = 2_000_000_000;
 const RESET_BATCH: u32 = 64;
 /// Maximum time to wait for the final packets to be sent.
 const FLUSH_NS: u64 = 1_000_000;
+/// Interval at which [`Control::may_start`] is called.
+const START_POLL_NS: u64 = 200_000;
 /// Upper bound of the stall histogram (one hour).
 const MAX_STALL_US: u64 = 3_600_000_000;
 /// Initial capacity of the notice buffer.
@@ -39,10 +41,10 @@ pub struct Plan {
     pub timeout_ns: u64,
 }
 
-/// Hooks for acting on the target during a run.
+/// Connects a thread to the rest of its run.
 pub trait Control {
-    /// Called when the measurement starts.
-    fn on_measurement_start(&mut self);
+    /// Returns whether the measurement may start. Called repeatedly once the connections are open.
+    fn may_start(&mut self) -> bool;
     /// Returns the time and label of an event that occurred since the last call, if any.
     fn next_mark(&mut self) -> Option<(Instant, String)>;
 }
@@ -54,6 +56,10 @@ pub struct Outcome {
     pub started_unix_us: u64,
     /// Duration of the measurement.
     pub measured_ns: u64,
+    /// The part of the measurement in which the thread was not waiting.
+    pub busy_ns: u64,
+    /// The most by which the thread missed a deadline during the measurement.
+    pub late_ns: u64,
     /// Number of connections requested.
     pub requested: u64,
     /// Connection counters after draining the outstanding responses.
@@ -87,7 +93,7 @@ pub enum StopReason {
     TransportFailed(anyhow::Error),
 }
 
-/// Runs `workload` over `transport`. Returns an outcome even if the run ends early.
+/// Runs `workload` over `transport`. Returns an outcome even if the run ends early, and the transport.
 pub fn run<T: Transport, W: Workload>(
     transport: T,
     workload: W,
@@ -95,7 +101,7 @@ pub fn run<T: Transport, W: Workload>(
     meter: Meter,
     interrupted: &AtomicBool,
     control: &mut dyn Control,
-) -> Outcome {
+) -> (Outcome, T) {
     let context = Context::new(transport, meter);
     let opening = Opening::new(context.now_ns, workload.connections(), plan);
     let mut run = Run {
@@ -110,6 +116,8 @@ pub fn run<T: Transport, W: Workload>(
         interrupted,
         control,
         marks: Vec::new(),
+        idle_ns: 0,
+        late_ns: 0,
     };
     let stop_reason = run.open_and_measure().err();
     run.finish(stop_reason)
@@ -127,11 +135,16 @@ struct Run<'a, T, W> {
     start_ns: u64,
     started_unix_us: u64,
     next_step_ns: u64,
+    idle_ns: u64,
+    late_ns: u64,
 }
 
 impl<T: Transport, W: Workload> Run<'_, T, W> {
     fn open_and_measure(&mut self) -> Result<(), StopReason> {
         self.open_all()?;
+        while !self.control.may_start() {
+            self.poll_once(self.context.now_ns + START_POLL_NS)?;
+        }
         self.measure()
     }
 
@@ -154,7 +167,7 @@ impl<T: Transport, W: Workload> Run<'_, T, W> {
         self.context.last_received_ns = now_ns;
         self.context.meter.enter(Phase::Measuring, 0, 0, self.context.counts.open);
         self.next_step_ns = now_ns + STEP_NS;
-        self.control.on_measurement_start();
+        (self.idle_ns, self.late_ns) = (0, 0);
         self.workload.begin(&mut self.context);
         let end_ns = self.plan.duration_ns.map_or(u64::MAX, |ns| now_ns.saturating_add(ns));
         loop {
@@ -207,10 +220,11 @@ impl<T: Transport, W: Workload> Run<'_, T, W> {
     }
 
     /// Ends the run as cleanly as possible.
-    fn finish(mut self, mut stop_reason: Option<StopReason>) -> Outcome {
+    fn finish(mut self, mut stop_reason: Option<StopReason>) -> (Outcome, T) {
         let end_ns = self.now();
         let is_measured = self.context.meter.phase() == Phase::Measuring;
         let measured_ns = if is_measured { end_ns - self.start_ns } else { 0 };
+        let (busy_ns, late_ns) = (measured_ns.saturating_sub(self.idle_ns), self.late_ns);
         self.workload.stop(end_ns);
         self.collect_marks();
 
@@ -249,9 +263,11 @@ impl<T: Transport, W: Workload> Run<'_, T, W> {
             self.context.tally.add(RunError::Timeout, None);
         }
 
-        Outcome {
+        let outcome = Outcome {
             started_unix_us: self.started_unix_us,
             measured_ns,
+            busy_ns,
+            late_ns,
             requested,
             counts,
             verified,
@@ -259,8 +275,9 @@ impl<T: Transport, W: Workload> Run<'_, T, W> {
             marks: self.marks,
             tally: self.context.tally,
             stop_reason,
-            warnings: [self.workload.warnings(), self.context.transport.warnings()].concat(),
-        }
+            warnings: [self.workload.warnings(), self.context.transport.take_warnings()].concat(),
+        };
+        (outcome, self.context.transport)
     }
 
     /// Resets all connections so that their ports are free on both sides for the next run.
@@ -296,10 +313,8 @@ impl<T: Transport, W: Workload> Run<'_, T, W> {
     /// Polls once and handles the events. Returns whether a timeline step ended.
     fn poll_once(&mut self, until_ns: u64) -> Result<bool, StopReason> {
         let until_ns = until_ns.min(self.next_step_ns);
-        self.context
-            .transport
-            .poll(until_ns, &mut self.notices)
-            .map_err(StopReason::TransportFailed)?;
+        self.wait(until_ns)?;
+
         // A mark resets the stalls. If that waited for the next timeline step, it would erase a shorter pause.
         self.collect_marks();
         let mut notices = std::mem::take(&mut self.notices);
@@ -320,7 +335,22 @@ impl<T: Transport, W: Workload> Run<'_, T, W> {
         Ok(is_due)
     }
 
+    /// Polls the transport, and records how long the thread was idle or late.
+    #[inline]
+    fn wait(&mut self, until_ns: u64) -> Result<(), StopReason> {
+        let planned_ns = until_ns.saturating_sub(self.context.now_ns);
+        let transport = &mut self.context.transport;
+        let idle_before_ns = transport.idle_ns();
+        transport.poll(until_ns, &mut self.notices).map_err(StopReason::TransportFailed)?;
+
+        // A thread that was kept from running past its deadline was not idle.
+        self.idle_ns += planned_ns.min(transport.idle_ns() - idle_before_ns);
+        self.late_ns = self.now().saturating_sub(until_ns).max(self.late_ns);
+        Ok(())
+    }
+
     fn step(&mut self) {
+        self.late_ns = self.late_ns.max(self.context.now_ns - self.next_step_ns);
         self.workload.inspect(&mut self.context);
         let at_ns = self.context.now_ns - self.start_ns;
         self.context.meter.step(at_ns, self.open_count());
@@ -383,7 +413,36 @@ impl<T: Transport, W: Workload> Run<'_, T, W> {
     }
 }
 
-fn unix_us() -> u64 {
+impl Outcome {
+    /// Adds the outcome of another thread. The times become those of the slowest thread.
+    pub fn add(&mut self, other: Outcome) {
+        self.started_unix_us = self.started_unix_us.min(other.started_unix_us);
+        self.measured_ns = self.measured_ns.max(other.measured_ns);
+        self.busy_ns = self.busy_ns.max(other.busy_ns);
+        self.late_ns = self.late_ns.max(other.late_ns);
+
+        self.verified = Some(self.alive() + other.alive());
+        self.requested += other.requested;
+        self.counts.attempted += other.counts.attempted;
+        self.counts.opened += other.counts.opened;
+        self.counts.open += other.counts.open;
+        self.stalls.add(other.stalls).expect("the histograms have the same bounds");
+        self.tally.merge(other.tally);
+
+        if self.marks.is_empty() {
+            self.marks = other.marks;
+        }
+        self.stop_reason = self.stop_reason.take().or(other.stop_reason);
+        self.warnings.extend(other.warnings);
+    }
+
+    /// Returns the number of connections that were still established at the end.
+    pub fn alive(&self) -> u64 {
+        self.verified.unwrap_or(self.counts.open)
+    }
+}
+
+pub fn unix_us() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_micros()).unwrap_or(u64::MAX)
 }

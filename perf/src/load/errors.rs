@@ -103,6 +103,12 @@ impl Tally {
         }
     }
 
+    pub fn merge(&mut self, other: Tally) {
+        for (error, Entry { count, first }) in other.kinds {
+            self.add_many(error, count, first);
+        }
+    }
+
     /// Returns whether no errors were recorded.
     #[cfg(test)]
     pub fn is_empty(&self) -> bool {

@@ -2,27 +2,17 @@
 
 use std::process::{Command, ExitStatus, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 
-use crate::load::driver::Control;
-
 /// Time to wait for the command to exit after the workload has ended.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Control hooks for a run without fault injection.
-#[derive(Debug)]
-pub struct NoFault;
-
-impl Control for NoFault {
-    fn on_measurement_start(&mut self) {}
-
-    fn next_mark(&mut self) -> Option<(Instant, String)> {
-        None
-    }
-}
+/// The time at which a command started, and its text.
+pub type Started = Arc<OnceLock<(Instant, String)>>;
 
 /// A scheduled shell command that injects a fault.
 #[derive(Debug)]
@@ -38,7 +28,6 @@ struct Running {
     thread: JoinHandle<()>,
     /// Dropping this sender cancels the command if it has not started yet.
     cancel: Sender<()>,
-    started: Receiver<Instant>,
     ended: Receiver<std::io::Result<ExitStatus>>,
 }
 
@@ -86,12 +75,10 @@ impl FaultCommand {
         let _ = running.thread.join();
         Ok(())
     }
-}
 
-impl Control for FaultCommand {
-    fn on_measurement_start(&mut self) {
+    /// Starts the delay, after which the command sets `started` and runs.
+    pub fn start(&mut self, started: Started) {
         let (cancel, canceled) = channel();
-        let (started_tx, started) = channel();
         let (ended_tx, ended) = channel();
         let (command, after) = (self.command.clone(), self.after);
         let stdout =
@@ -100,17 +87,12 @@ impl Control for FaultCommand {
             if canceled.recv_timeout(after) != Err(RecvTimeoutError::Timeout) {
                 return;
             }
-            // The receivers may already have been dropped.
-            let _ = started_tx.send(Instant::now());
+            started.get_or_init(|| (Instant::now(), command.clone()));
+            // The receiver may already have been dropped.
             let _ = ended_tx
                 .send(Command::new("/bin/sh").arg("-c").arg(&command).stdout(stdout).status());
         });
-        self.running = Some(Running { thread, cancel, started, ended });
-    }
-
-    fn next_mark(&mut self) -> Option<(Instant, String)> {
-        let started = self.running.as_ref()?.started.try_recv().ok()?;
-        Some((started, self.command.clone()))
+        self.running = Some(Running { thread, cancel, ended });
     }
 }
 
@@ -120,12 +102,13 @@ mod tests {
 
     fn run(command: &str) -> (FaultCommand, Instant) {
         let mut fault = FaultCommand::new(command, Duration::from_millis(1));
-        fault.on_measurement_start();
+        let mark = Started::default();
+        fault.start(Arc::clone(&mark));
         let deadline = Instant::now() + Duration::from_secs(5);
         loop {
-            if let Some((started, label)) = fault.next_mark() {
+            if let Some((started, label)) = mark.get() {
                 assert_eq!(label, command);
-                return (fault, started);
+                return (fault, *started);
             }
             assert!(Instant::now() < deadline);
             std::thread::yield_now();
@@ -133,13 +116,12 @@ mod tests {
     }
 
     #[test]
-    fn command_runs_and_is_marked_once() {
+    fn command_runs_and_is_marked() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("harm");
         let before = Instant::now();
-        let (mut fault, started) = run(&format!("echo done > {}", file.display()));
+        let (fault, started) = run(&format!("echo done > {}", file.display()));
         assert!(started >= before + Duration::from_millis(1));
-        assert!(fault.next_mark().is_none());
         fault.wait().unwrap();
         assert_eq!(std::fs::read_to_string(file).unwrap(), "done\n");
     }
@@ -149,7 +131,7 @@ mod tests {
         let error = run("exit 3").0.wait().unwrap_err().to_string();
         assert!(error.contains("exit 3") && error.contains("failed"), "{error}");
         let mut fault = FaultCommand::new("true", Duration::from_secs(3600));
-        fault.on_measurement_start();
+        fault.start(Started::default());
         assert!(fault.wait().unwrap_err().to_string().contains("ended before"));
     }
 }

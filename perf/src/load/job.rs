@@ -13,9 +13,9 @@ use crate::cli::load::{
 use crate::load::driver::Plan;
 use crate::load::progress::Goal;
 use crate::load::workload::Exchange;
-use crate::load::workload::bulk::{Bulk, Direction};
-use crate::load::workload::crr::{self, Crr};
-use crate::load::workload::rpc::{self, Pace, Rpc};
+use crate::load::workload::bulk::Direction;
+use crate::load::workload::crr;
+use crate::load::workload::rpc::{self, Pace};
 
 /// Duration of a run that has no other limit.
 const DEFAULT_DURATION: Duration = Duration::from_secs(10);
@@ -37,12 +37,45 @@ pub struct Job {
     pub common: CommonArgs,
 }
 
-/// A workload of any type.
-#[derive(Debug)]
+/// The settings of a workload of any type.
+#[derive(Debug, Clone)]
 pub enum Load {
-    Rpc(Rpc),
-    Bulk(Bulk),
-    Crr(Crr),
+    Rpc(rpc::Config, Exchange),
+    Bulk { direction: Direction, streams: u32, bytes: Option<u64> },
+    Crr(crr::Config, Exchange),
+}
+
+impl Load {
+    /// Returns the part of this load that one of several threads generates.
+    pub fn share(&self, thread: u16, threads: u16) -> Load {
+        let (thread, threads) = (u64::from(thread), u64::from(threads));
+        let part = |total: u64| total / threads + u64::from(thread < total % threads);
+        // A thread's rate is proportional to its connections, so that all connections get the same rate.
+        let split = |connections: &mut u32| {
+            let total = std::mem::replace(connections, part((*connections).into()) as u32);
+            f64::from(*connections) / f64::from(total)
+        };
+
+        let mut share = self.clone();
+        match &mut share {
+            Load::Rpc(config, _) => {
+                let fraction = split(&mut config.connections);
+                config.count = config.count.map(part);
+                if let Pace::Open(rate) = &mut config.pace {
+                    *rate *= fraction;
+                }
+            }
+            Load::Bulk { streams, .. } => {
+                split(streams);
+            }
+            Load::Crr(config, _) => {
+                let fraction = split(&mut config.concurrent);
+                config.count = config.count.map(part);
+                config.rate = config.rate.map(|rate| rate * fraction);
+            }
+        }
+        share
+    }
 }
 
 impl Job {
@@ -58,6 +91,17 @@ impl Job {
             Command::Idle(args) => idle_job(args)?,
             _ => return Ok(None),
         }))
+    }
+
+    /// # Errors
+    /// Fails if a thread would have no connection.
+    pub fn check_threads(&self) -> anyhow::Result<()> {
+        let (threads, connections) = (self.common.backend.threads, self.connections);
+        ensure!(
+            u32::from(threads) <= connections,
+            "invalid --threads {threads}: expected at most the number of connections, {connections}"
+        );
+        Ok(())
     }
 }
 
@@ -85,7 +129,7 @@ pub fn rpc_job(args: RpcArgs, verifies: bool) -> anyhow::Result<Job> {
     parameters["rate"] = json!(args.rate);
     Ok(Job {
         command: "rpc",
-        load: Load::Rpc(Rpc::new(config, exchange(&args.exchange, target, false))),
+        load: Load::Rpc(config, exchange(&args.exchange, target, false)),
         plan: plan(duration, Some(&args.opening), &args.common),
         goal: goal(duration, args.length.count),
         connections: args.connections,
@@ -109,7 +153,7 @@ fn idle_job(args: IdleArgs) -> anyhow::Result<Job> {
     parameters["hold_s"] = json!(args.hold.as_secs_f64());
     Ok(Job {
         command: "idle",
-        load: Load::Rpc(Rpc::new(config, exchange(&args.exchange, target, false))),
+        load: Load::Rpc(config, exchange(&args.exchange, target, false)),
         plan: plan(Some(args.hold), Some(&args.opening), &args.common),
         goal: Goal::Time(args.hold),
         connections: args.connections,
@@ -118,7 +162,7 @@ fn idle_job(args: IdleArgs) -> anyhow::Result<Job> {
     })
 }
 
-fn bulk_job(args: BulkArgs) -> Job {
+pub fn bulk_job(args: BulkArgs) -> Job {
     let (direction, name) = match (args.up, args.down) {
         (true, _) => (Direction::Up, "up"),
         (_, true) => (Direction::Down, "down"),
@@ -127,7 +171,7 @@ fn bulk_job(args: BulkArgs) -> Job {
     let duration = duration(args.duration, args.bytes);
     Job {
         command: "bulk",
-        load: Load::Bulk(Bulk::new(direction, args.streams, args.bytes)),
+        load: Load::Bulk { direction, streams: args.streams, bytes: args.bytes },
         plan: plan(duration, Some(&args.opening), &args.common),
         goal: goal(duration, None),
         connections: args.streams,
@@ -141,7 +185,7 @@ fn bulk_job(args: BulkArgs) -> Job {
     }
 }
 
-fn crr_job(args: CrrArgs) -> Job {
+pub fn crr_job(args: CrrArgs) -> Job {
     let target = args.common.target;
     let config = crr::Config {
         concurrent: args.concurrent,
@@ -156,7 +200,7 @@ fn crr_job(args: CrrArgs) -> Job {
     parameters["reset"] = json!(args.reset);
     Job {
         command: "crr",
-        load: Load::Crr(Crr::new(config, exchange(&args.exchange, target, true))),
+        load: Load::Crr(config, exchange(&args.exchange, target, true)),
         plan: plan(duration, None, &args.common),
         goal: goal(duration, args.length.count),
         connections: args.concurrent,

@@ -1,8 +1,8 @@
 //! Load generation: workloads, their scheduling, and measurement. This module is independent of sockets and packets;
 //! see [`transport`].
 //!
-//! Start reading at [`driver`], the main loop of a run, and at [`workload`], which it drives. [`run`] connects both to
-//! a backend and writes the result. [`sweep`] performs a series of runs.
+//! Start reading at [`driver`], the main loop of a run, and at [`workload`], which it drives. [`threads`] runs them on
+//! a backend, and [`run`] writes the result. [`sweep`] performs a series of runs.
 
 pub mod context;
 pub mod driver;
@@ -16,6 +16,7 @@ mod recorder;
 pub mod run;
 mod schedule;
 pub mod sweep;
+mod threads;
 pub mod transport;
 pub mod workload;
 

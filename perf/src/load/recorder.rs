@@ -5,6 +5,7 @@ use std::thread::JoinHandle;
 
 use hdrhistogram::Histogram;
 
+use crate::load::driver::STEP_NS;
 use crate::load::meter::{Phase, Sample, Samples, latency_histogram};
 use crate::load::progress::Progress;
 use crate::result::Interval;
@@ -69,6 +70,32 @@ fn record(samples: &Samples, progress: &Progress, with_lines: bool) -> Recorded 
 }
 
 impl Recorded {
+    /// Adds the samples of another thread, which started at the same time.
+    pub fn merge(&mut self, other: Recorded) {
+        self.latency.add(other.latency).expect("histograms have the same bounds");
+        self.requests += other.requests;
+        self.bytes_up += other.bytes_up;
+        self.bytes_down += other.bytes_down;
+
+        for (index, line) in other.lines.into_iter().enumerate() {
+            match self.lines.get_mut(index) {
+                Some(own) => {
+                    own.latency.add(line.latency).expect("histogram resizes automatically")
+                }
+                None => self.lines.push(line),
+            }
+        }
+
+        let mut steps = [std::mem::take(&mut self.timeline), other.timeline].concat();
+        steps.sort_by_key(|step| step.at_us);
+        for step in steps {
+            match self.timeline.last_mut() {
+                Some(last) if overlaps(last, &step) => absorb(last, &step),
+                _ => self.timeline.push(step),
+            }
+        }
+    }
+
     fn log(&mut self, sample: &Sample) {
         let end_ns = sample.at_ns + sample.span_ns;
         if self.lines.last().is_none_or(|line| sample.at_ns >= line.at_ns + LINE_NS) {
@@ -110,10 +137,52 @@ impl Recorded {
     }
 }
 
+/// The steps of two threads never begin at exactly the same time, and a late thread extends its step.
+fn overlaps(earlier: &Interval, later: &Interval) -> bool {
+    let tolerance_us = later.span_us.min(STEP_NS / 1000) / 2;
+    later.at_us + tolerance_us < earlier.at_us + earlier.span_us
+}
+
+/// Percentiles cannot be added, so a step gets those of the slowest thread.
+fn absorb(step: &mut Interval, other: &Interval) {
+    step.span_us = step.span_us.max(other.at_us + other.span_us - step.at_us);
+    step.requests += other.requests;
+    step.bytes += other.bytes;
+    step.p50_ns = step.p50_ns.max(other.p50_ns);
+    step.p99_ns = step.p99_ns.max(other.p99_ns);
+    step.max_ns = step.max_ns.max(other.max_ns);
+    step.longest_stall_us = step.longest_stall_us.max(other.longest_stall_us);
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::load::meter::Meter;
+
+    /// Records one request in each step, which ends at the given time.
+    fn record_steps(ends_ms: &[u64], latency_ns: u64) -> Recorded {
+        let (mut meter, samples) = Meter::new();
+        let thread = start(samples, Progress::hidden(), true);
+        meter.enter(Phase::Measuring, 0, 0, 1);
+        for end_ns in ends_ms.iter().map(|end_ms| end_ms * 1_000_000) {
+            meter.completed(latency_ns);
+            meter.enter(Phase::Measuring, end_ns, end_ns, 1);
+        }
+        drop(meter);
+        thread.join().unwrap()
+    }
+
+    #[test]
+    fn steps_of_several_threads_are_merged_even_if_one_was_late() {
+        let mut recorded = record_steps(&[101, 200, 300, 400], 10);
+        recorded.merge(record_steps(&[100, 302, 400], 20));
+
+        let steps = recorded.timeline.iter();
+        let steps: Vec<_> = steps.map(|step| (step.at_us / 1000, step.requests)).collect();
+        assert_eq!(steps, [(0, 2), (100, 3), (300, 2)]);
+        assert_eq!(recorded.timeline[0].max_ns, Some(20));
+        assert_eq!((recorded.requests, recorded.lines[0].latency.len()), (7, 7));
+    }
 
     #[test]
     fn aggregates_only_measured_samples() {

@@ -11,21 +11,20 @@ use anyhow::{Context, bail, ensure};
 use clap::Parser;
 use signal_hook::consts::{SIGINT, SIGTERM};
 
-use crate::backend::engine;
-use crate::backend::kernel::Kernel;
+use crate::backend::Backend;
 use crate::cli::load::{FailoverArgs, OutputArgs};
 use crate::cli::{Cli, Command, EXIT_FAILURE, EXIT_USAGE};
-use crate::load::driver::{self, Control, Outcome, StopReason};
-use crate::load::failover::{FaultCommand, NoFault};
-use crate::load::job::{Job, Load};
-use crate::load::meter::Meter;
-use crate::load::progress::Progress;
+use crate::load::driver::{Outcome, StopReason};
+use crate::load::failover::FaultCommand;
+use crate::load::job::Job;
 use crate::load::recorder::{self, Recorded};
-use crate::load::transport::{Failure, Transport};
-use crate::load::workload::Workload;
-use crate::report::{self, Outputs, summary};
-use crate::result::machine::Machine;
-use crate::result::{Connections, LatencySummary, Mark, RunResult, SCHEMA, StallSummary};
+use crate::load::threads::{self, Measured};
+use crate::load::transport::Failure;
+use crate::report::{self, Outputs, summary, unit::Unit};
+use crate::result::{Connections, GeneratorLoad, LatencySummary, Mark, RunResult, StallSummary};
+
+/// A generator that misses a deadline by this much has visibly distorted the latencies.
+const LATE_WARNING_NS: u64 = 50_000_000;
 
 /// Runs the workload of a subcommand.
 ///
@@ -33,7 +32,7 @@ use crate::result::{Connections, LatencySummary, Mark, RunResult, SCHEMA, StallS
 /// Fails if the options are invalid or the host lacks a required resource.
 pub fn without_fault(command: Command) -> anyhow::Result<ExitCode> {
     let job = Job::new(command)?.context("the subcommand is not a workload")?;
-    execute(job, &mut NoFault, false)
+    execute(&job, None)
 }
 
 /// Runs the workload given to `failover` and injects the fault while it runs.
@@ -55,18 +54,20 @@ pub fn with_fault(args: &FailoverArgs) -> anyhow::Result<ExitCode> {
         );
     }
     let mut fault = FaultCommand::new(&args.command, args.at);
-    let code = execute(job, &mut fault, true)?;
+    let code = execute(&job, Some(&mut fault))?;
     fault.wait()?;
     Ok(code)
 }
 
-fn execute(job: Job, control: &mut dyn Control, with_stalls: bool) -> anyhow::Result<ExitCode> {
+fn execute(job: &Job, fault: Option<&mut FaultCommand>) -> anyhow::Result<ExitCode> {
     check_outputs(&job.common.output)?;
-    let outputs = job.common.output.clone();
+    job.check_threads()?;
     let interrupted = interrupt_flag()?;
+    let mut backend = Backend::open(&job.common.backend, job.common.target, job.connections)?;
+
     let Finished { result, recorded, warnings, stop_reason } =
-        measure(job, control, with_stalls, &interrupted)?;
-    output(&result, recorded, &warnings, &outputs)?;
+        measure(&mut backend, job, fault, &interrupted, || ())?;
+    output(&result, recorded, &warnings, &job.common.output)?;
     Ok(match stop_reason {
         Some(StopReason::TransportFailed(_)) => ExitCode::from(EXIT_USAGE),
         None | Some(StopReason::Interrupted) if result.failures.is_empty() => ExitCode::SUCCESS,
@@ -82,43 +83,29 @@ pub(super) struct Finished {
     pub stop_reason: Option<StopReason>,
 }
 
-/// Runs a job on the calling thread, which the backend may pin to a core.
+/// Runs a job. `on_start` is called just before the measurement starts.
 pub(super) fn measure(
-    job: Job,
-    control: &mut dyn Control,
-    with_stalls: bool,
+    backend: &mut Backend,
+    job: &Job,
+    fault: Option<&mut FaultCommand>,
     interrupted: &AtomicBool,
+    on_start: impl FnOnce(),
 ) -> anyhow::Result<Finished> {
-    let machine = Machine::read()?;
-    let (meter, samples) = Meter::new();
-    let progress = match job.common.output.quiet {
-        true => Progress::hidden(),
-        false => Progress::new(job.goal, job.connections),
-    };
-    // Start the recorder before the backend pins this thread, since new threads inherit the CPU affinity.
-    let recorder = recorder::start(samples, progress, job.common.output.hlog.is_some());
-    let session = Session { plan: job.plan, meter, interrupted, control };
-    let (target, backend, count) = (job.common.target, &job.common.backend, job.connections);
-    let measured = if backend.kernel {
-        session.run_any(Kernel::start(backend, target, count)?, job.load)
-    } else {
-        session.run_any(engine::start(backend, target, count)?, job.load)
-    };
-    let Ok(recorded) = recorder.join() else { bail!("the recorder thread panicked") };
-    let Measured { outcome, backend, local_endpoints } = measured;
-    let warnings = warnings(&outcome, &local_endpoints);
-    let result = result(
-        machine,
-        backend,
-        with_stalls,
-        &outcome,
-        &recorded,
-        ResultArgs {
-            command: job.command,
-            parameters: job.parameters,
-            label: job.common.output.label.clone().unwrap_or_default(),
-        },
-    )?;
+    let with_stalls = fault.is_some();
+    let measured = threads::run(backend, job, interrupted, |mark| {
+        on_start();
+        if let Some(fault) = fault {
+            fault.start(mark);
+        }
+    })?;
+
+    let result = result(job, &measured, with_stalls)?;
+    let Measured { outcome, recorded, local_endpoints, .. } = measured;
+    let mut warnings = warnings(&outcome, &local_endpoints);
+    if outcome.late_ns >= LATE_WARNING_NS && result.latency_ns.is_some() {
+        let late = Unit::Nanoseconds.format(outcome.late_ns as f64);
+        warnings.push(format!("the generator was up to {late} late, which the latencies include"));
+    }
     Ok(Finished { result, recorded, warnings, stop_reason: outcome.stop_reason })
 }
 
@@ -134,67 +121,25 @@ pub(super) fn interrupt_flag() -> anyhow::Result<Arc<AtomicBool>> {
     Ok(flag)
 }
 
-struct Session<'a> {
-    plan: driver::Plan,
-    meter: Meter,
-    interrupted: &'a AtomicBool,
-    control: &'a mut dyn Control,
-}
-
-struct Measured {
-    outcome: Outcome,
-    backend: String,
-    local_endpoints: String,
-}
-
-impl Session<'_> {
-    fn run_any<T: Transport>(self, transport: T, load: Load) -> Measured {
-        match load {
-            Load::Rpc(rpc) => self.run(transport, rpc),
-            Load::Bulk(bulk) => self.run(transport, bulk),
-            Load::Crr(crr) => self.run(transport, crr),
-        }
-    }
-
-    fn run<T: Transport, W: Workload>(self, transport: T, workload: W) -> Measured {
-        let backend = transport.name().to_owned();
-        let local_endpoints = transport.local_endpoints();
-        let Session { plan, meter, interrupted, control } = self;
-        let outcome = driver::run(transport, workload, plan, meter, interrupted, control);
-        Measured { outcome, backend, local_endpoints }
-    }
-}
-
-struct ResultArgs {
-    command: &'static str,
-    parameters: serde_json::Value,
-    label: String,
-}
-
-fn result(
-    machine: Machine,
-    backend: String,
-    with_stalls: bool,
-    outcome: &Outcome,
-    recorded: &Recorded,
-    args: ResultArgs,
-) -> anyhow::Result<RunResult> {
+fn result(job: &Job, measured: &Measured, with_stalls: bool) -> anyhow::Result<RunResult> {
+    let Measured { outcome, recorded, backend, machine_busy, .. } = measured;
     let seconds = outcome.measured_ns.max(1) as f64 / 1e9;
     let bytes = recorded.bytes_up + recorded.bytes_down;
+    let label = job.common.output.label.clone().unwrap_or_default();
+    let generator = GeneratorLoad {
+        threads: job.common.backend.threads,
+        busy_ns: outcome.busy_ns,
+        late_ns: outcome.late_ns,
+        machine_busy: *machine_busy,
+    };
+
     Ok(RunResult {
-        schema: SCHEMA,
-        version: env!("CARGO_PKG_VERSION").to_owned(),
-        machine,
-        label: args.label,
-        command: args.command.to_owned(),
-        backend,
-        parameters: args.parameters,
         started_unix_us: outcome.started_unix_us,
         duration_us: outcome.measured_ns / 1000,
         connections: Connections {
             asked: outcome.requested,
             opened: outcome.counts.opened,
-            alive: outcome.verified.unwrap_or(outcome.counts.open),
+            alive: outcome.alive(),
             resets: outcome.tally.resets(),
             errors: outcome.tally.errors(),
         },
@@ -212,7 +157,8 @@ fn result(
             .map(|(at_ns, label)| Mark { at_us: at_ns / 1000, label: label.clone() })
             .collect(),
         failures: outcome.tally.failures(),
-        nodes: Vec::new(),
+        generator: (outcome.measured_ns > 0).then_some(generator),
+        ..RunResult::new(label, job.command, backend, job.parameters.clone())?
     })
 }
 

@@ -124,6 +124,9 @@ pub trait Transport {
     /// is polled frequently may read its clock only once per `poll`.
     fn now_ns(&self) -> u64;
 
+    /// Returns the total time that `poll` has spent waiting.
+    fn idle_ns(&self) -> u64;
+
     /// Returns whether newly written data would be sent by the next poll. If not, further writes would only queue up.
     fn can_send(&self) -> bool {
         true
@@ -152,8 +155,8 @@ pub trait Transport {
     /// Describes the local endpoints for use in messages, such as "10.0.0.2, ports 1024-65535: 64512 connections".
     fn local_endpoints(&self) -> String;
 
-    /// Returns warnings about events that may have distorted the measurement, such as dropped packets.
-    fn warnings(&self) -> Vec<String> {
+    /// Returns warnings about events that may have distorted the measurement since the last call, such as dropped packets.
+    fn take_warnings(&mut self) -> Vec<String> {
         Vec::new()
     }
 }

@@ -34,6 +34,8 @@ pub fn run(label: &str, p50_us: u64) -> RunResult {
         marks: vec![Mark { at_us: 4 * STEP_US + 50_000, label: "takeover".into() }],
         failures: Vec::new(),
         nodes: Vec::new(),
+        generator: None,
+        limited_by: None,
     }
 }
 

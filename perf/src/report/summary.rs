@@ -3,7 +3,7 @@
 use std::fmt::Write;
 
 use crate::report::unit::Unit;
-use crate::result::{LatencySummary, RunResult, StallSummary};
+use crate::result::{LatencySummary, Limit, RunResult, StallSummary, limit::Strain};
 
 /// Width of the longest histogram bar, in characters.
 const BAR_WIDTH: usize = 40;
@@ -34,6 +34,10 @@ pub fn text(result: &RunResult) -> String {
     line("payload", format!("{up} up, {down} down ({throughput} total)"));
     if let Some(latency) = &result.latency_ns {
         line("latency", latency_text(latency));
+    }
+    if let Some(Strain { busy, late_ns }) = result.strain(Limit::Generator) {
+        let late = Unit::Nanoseconds.format(late_ns as f64);
+        line("generator", format!("{:.0} % busy, at most {late} late", 100.0 * busy));
     }
     for mark in &result.marks {
         line("mark", format!("at {}: {}", time(mark.at_us), mark.label));

@@ -7,6 +7,7 @@ pub enum Unit {
     Count,
     PerSecond,
     BitsPerSecond,
+    Bits,
     Bytes,
     Nanoseconds,
 }
@@ -21,6 +22,7 @@ impl Unit {
             Self::Count => (&DECIMAL, ""),
             Self::PerSecond => (&DECIMAL, "/s"),
             Self::BitsPerSecond => (&DECIMAL, "bit/s"),
+            Self::Bits => (&DECIMAL, "bit"),
             Self::Bytes => (&DECIMAL, "B"),
             Self::Nanoseconds => (&TIME, ""),
         };

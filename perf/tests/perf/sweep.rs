@@ -173,6 +173,11 @@ fn invalid_arguments_are_refused_without_side_effects() {
         "--html r.html --rates 100,nan",
         "--html r.html --duration 0",
         "--html r.html --kill=",
+        "--html r.html --threads 65",
+        "--html r.html --threads 3 -n 2",
+        "--html r.html --service web=7,9",
+        "--html r.html --service =7",
+        "--html r.html --packets 7",
         "--html r.html --node false",
         "--html r.html --node echo",
         "--html r.html -n 16000000 --pipeline 65536",
@@ -221,8 +226,71 @@ fn node_histograms_cover_only_the_runs_before_the_kill() {
 #[test]
 fn unreadable_node_ends_the_sweep_before_the_kill() {
     let dir = tempdir().unwrap();
-    let out = sweep_with_node(dir.path(), "3");
+    let out = sweep_with_node(dir.path(), "5");
     assert_eq!((out.code, out.runs.len()), (Some(1), 2), "{}", out.text);
     assert!(out.html.contains("exit status: 3") && out.html.contains(": 10 packets"));
     assert!(!dir.path().join("killed").exists());
+}
+
+#[test]
+fn failover_fails_if_the_primary_survives() {
+    let dir = tempdir().unwrap();
+    fs::write(dir.path().join("node"), NODE).unwrap();
+    let options = format!("{SHORT} --failover-duration 1 --kill true");
+    let mut command = sweep(dir.path(), servers::serve(servers::echo), &options);
+    let out = outputs(dir.path(), command.args(["--node", "sh node"]));
+
+    assert_eq!(out.code, Some(1), "{}", out.text);
+    for part in ["is still the primary", "Failover pause: not measured"] {
+        assert!(out.text.contains(part) && out.html.contains(part), "{part}: {}", out.text);
+    }
+}
+
+#[test]
+fn threads_share_the_connections_and_the_rate() {
+    let dir = tempdir().unwrap();
+    let target = servers::serve(servers::echo);
+    let options =
+        format!("-n 5 --threads 2 --duration 1 --rates 500 --service <b>={}", target.port());
+    let out = outputs(dir.path(), &mut sweep(dir.path(), target, &options));
+    assert_eq!(out.code, Some(0), "{}", out.text);
+
+    let commands: Vec<_> = out.runs.iter().map(|run| run["command"].as_str().unwrap()).collect();
+    assert_eq!(commands, ["rpc", "rpc", "rpc", "crr"]);
+    let step = &out.runs[1];
+    assert_eq!(
+        (&step["connections"]["alive"], &step["generator"]["threads"]),
+        (&5.into(), &2.into())
+    );
+    // Even the requests that a slow machine never sends are in the histogram.
+    assert!((301..=502).contains(&step["latency_ns"]["count"].as_u64().unwrap()), "{step}");
+    assert!(out.html.contains("&lt;b&gt; connections"));
+}
+
+#[test]
+fn slow_server_is_marked_as_unsustained_and_the_generator_is_not_blamed() {
+    let dir = tempdir().unwrap();
+    let delay = |_, _: &mut [u8]| std::thread::sleep(Duration::from_millis(20));
+    let target = servers::serve(move |stream| servers::echo_changed(stream, delay));
+    let out = outputs(dir.path(), &mut sweep(dir.path(), target, "-n 1 --duration 2 --rates 200"));
+
+    assert!(
+        out.html.contains("200/s (not sustained)") && out.text.contains(" NO\n"),
+        "{}",
+        out.text
+    );
+    let limit = out.runs[1]["limited_by"].as_str().unwrap();
+    assert!(["other", "shared_cores"].contains(&limit), "{limit}: {}", out.text);
+}
+
+#[test]
+fn frozen_generator_reports_itself() {
+    let dir = tempdir().unwrap();
+    let options = format!("{SHORT} --failover-duration 4");
+    let mut command = sweep(dir.path(), servers::serve(servers::echo), &options);
+    let freeze = "kill -STOP $PPID; sleep 0.5; kill -CONT $PPID";
+    let out = outputs(dir.path(), command.args(["--kill", freeze]));
+
+    assert!(out.runs[2]["generator"]["late_ns"].as_u64() >= Some(400_000_000), "{}", out.runs[2]);
+    assert!(out.html.contains("failover: the generator was up to"));
 }

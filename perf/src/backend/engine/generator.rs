@@ -4,7 +4,7 @@ use std::fmt;
 use std::time::{Duration, Instant as StdInstant};
 
 use arrayvec::ArrayVec;
-use engine::addr::Endpoint;
+use engine::addr::{Endpoint, Flow};
 use engine::service::ByteStream;
 use engine::service::external::Events as ShardEvents;
 use engine::shard::{ConnectError, End, Ready, Shard};
@@ -19,17 +19,26 @@ use super::backoff::IdleBackoff;
 use super::connection_map::{ConnectionMap, Entry};
 use super::local_endpoints::LocalEndpoints;
 use super::neighbor::{Neighbor, NeighborMessage};
+use super::sharing::Sharing;
 use super::wire::Wire;
 use crate::load::transport::{Events, Failure, Index, Notice, Stream, Transport};
 
-/// Maximum number of local endpoints to try per connection. Endpoints in TIME-WAIT are skipped.
-const MAX_ENDPOINT_ATTEMPTS: usize = 16;
+/// Maximum number of local endpoints to try per connection. Endpoints in TIME-WAIT and those of other threads are skipped.
+const MAX_ENDPOINT_ATTEMPTS: usize = 4096;
 /// Retry interval for ARP requests and neighbor solicitations.
 const RESOLVE_INTERVAL: Duration = Duration::from_millis(50);
 /// Minimum free space in the send buffer, in bytes, that justifies a partial pattern write.
 const MIN_PATTERN_WRITE: u64 = 64 * 1024;
 /// Initial shard time. It is nonzero so that timestamps in the past can be represented.
 const ORIGIN_US: u64 = 1_000_000;
+const WARNINGS: [&str; 6] = [
+    "packets not sent: no free mbuf (increase `mempool.mbufs`)",
+    "received frames were malformed or had a bad checksum",
+    "received frames were not addressed to the generator",
+    "segments retransmitted",
+    "segments dropped: buffer pool exhausted",
+    "scoreboard allocations failed: no space to track a sent segment",
+];
 
 /// Drives connections to one target through one NIC.
 pub struct Generator<N: Nic> {
@@ -41,10 +50,11 @@ pub struct Generator<N: Nic> {
     backoff: IdleBackoff,
     started: StdInstant,
     now_ns: u64,
+    idle_ns: u64,
     name: String,
     dropped: Dropped,
-    /// Callback that returns the device's warnings at the end of the run.
-    device_warnings: Box<dyn Fn() -> Vec<String>>,
+    /// The counts of [`WARNINGS`] that have been reported.
+    reported: [u64; WARNINGS.len()],
 }
 
 /// Counts of received frames that were dropped.
@@ -56,7 +66,7 @@ struct Dropped {
 
 impl<N: Nic> Generator<N> {
     pub(super) fn new(
-        nic: N,
+        wire: Wire<N>,
         shard: Shard,
         endpoints: LocalEndpoints,
         neighbor: Neighbor,
@@ -65,7 +75,7 @@ impl<N: Nic> Generator<N> {
         name: String,
     ) -> Generator<N> {
         Generator {
-            wire: Wire::new(nic, !target.addr.is_ipv4()),
+            wire,
             shard,
             connections: ConnectionMap::new(endpoints),
             neighbor,
@@ -73,15 +83,21 @@ impl<N: Nic> Generator<N> {
             backoff,
             started: StdInstant::now(),
             now_ns: 0,
+            idle_ns: 0,
             name,
             dropped: Dropped::default(),
-            device_warnings: Box::new(Vec::new),
+            reported: [0; WARNINGS.len()],
         }
     }
 
-    /// Sets the callback whose device warnings are appended to the transport's own.
-    pub(super) fn set_device_warnings(&mut self, warnings: impl Fn() -> Vec<String> + 'static) {
-        self.device_warnings = Box::new(warnings);
+    /// Prepares for a run against another port of the target.
+    pub fn begin_run(&mut self, port: u16) {
+        self.target.port = port;
+        self.read_clock();
+    }
+
+    pub(super) fn nic(&mut self) -> &mut N {
+        &mut self.wire.nic
     }
 
     /// Resolves the MAC address of the next hop. Returns false on timeout.
@@ -130,8 +146,14 @@ impl<N: Nic> Generator<N> {
     #[inline]
     fn receive(&mut self, notices: &mut Vec<Notice>) -> bool {
         let mut frames: ArrayVec<N::Frame, BURST> = ArrayVec::new();
-        self.wire.nic.receive(&mut frames);
+        let has_moved = if let Some(sharing) = &mut self.wire.sharing {
+            sharing.receive(&mut self.wire.nic, &mut frames)
+        } else {
+            self.wire.nic.receive(&mut frames);
+            !frames.is_empty()
+        };
         self.read_clock();
+
         let now = self.shard_time();
         let mut segments: ArrayVec<Segment<'_>, BURST> = ArrayVec::new();
         for frame in &frames {
@@ -141,7 +163,7 @@ impl<N: Nic> Generator<N> {
             }
         }
         if segments.is_empty() && self.shard.next_deadline().is_none_or(|at| at > now) {
-            return !frames.is_empty();
+            return has_moved;
         }
         self.shard.take_in(now, &segments, &mut self.wire);
         while let Some(ready) = self.shard.next_ready() {
@@ -186,9 +208,10 @@ impl<N: Nic> Generator<N> {
             }
             _ => Err(Malformed::Protocol),
         };
+        let replies = self.wire.sharing.as_ref().is_none_or(Sharing::is_first);
         match response {
-            Ok(Some(message)) => self.wire.send_neighbor_message(&message),
-            Ok(None) => {}
+            Ok(Some(message)) if replies => self.wire.send_neighbor_message(&message),
+            Ok(_) => {}
             // The packet is valid but not addressed to us.
             Err(Malformed::Protocol) => self.dropped.foreign += 1,
             Err(_) => self.dropped.malformed += 1,
@@ -257,7 +280,7 @@ fn is_ip(ethertype: u16) -> bool {
     [ethernet::ETHERTYPE_IPV4, ethernet::ETHERTYPE_IPV6].contains(&ethertype)
 }
 
-fn is_icmpv6(packet: &[u8]) -> bool {
+pub(super) fn is_icmpv6(packet: &[u8]) -> bool {
     let has_icmpv6 = |ip: ipv6::Packet<'_>| ip.header.protocol == ipv6::PROTOCOL_ICMPV6;
     ipv6::Packet::parse(packet).is_ok_and(has_icmpv6)
 }
@@ -283,6 +306,11 @@ impl<N: Nic> Transport for Generator<N> {
     }
 
     #[inline]
+    fn idle_ns(&self) -> u64 {
+        self.idle_ns
+    }
+
+    #[inline]
     fn can_send(&self) -> bool {
         self.wire.is_empty()
     }
@@ -290,6 +318,12 @@ impl<N: Nic> Transport for Generator<N> {
     fn open(&mut self, index: Index) -> Result<(), Failure> {
         for _ in 0..MAX_ENDPOINT_ATTEMPTS {
             let (number, local) = self.connections.endpoints.allocate().ok_or(Failure::NoPorts)?;
+            let flow = Flow { local, remote: self.target };
+            if self.wire.sharing.as_ref().is_some_and(|sharing| !sharing.owns(&flow)) {
+                self.connections.endpoints.release(number);
+                continue;
+            }
+
             match self.shard.open(self.shard_time(), local, self.target, 0) {
                 Ok(id) => {
                     self.connections.insert(index, id, number);
@@ -316,9 +350,13 @@ impl<N: Nic> Transport for Generator<N> {
     fn poll(&mut self, until_ns: u64, notices: &mut Vec<Notice>) -> anyhow::Result<()> {
         let before = notices.len();
         self.notify_closed(notices);
+        let mut idle_since_ns = None;
         loop {
             self.send();
             let busy = self.receive(notices);
+            self.idle_ns += idle_since_ns.map_or(0, |since_ns| self.now_ns - since_ns);
+            idle_since_ns = (!busy).then_some(self.now_ns);
+
             if busy {
                 self.backoff.reset();
             }
@@ -341,24 +379,17 @@ impl<N: Nic> Transport for Generator<N> {
         self.connections.endpoints.to_string()
     }
 
-    fn warnings(&self) -> Vec<String> {
+    fn take_warnings(&mut self) -> Vec<String> {
         let counters = self.shard.stats();
         let counts = [
-            (self.wire.lost, "packets not sent: no free mbuf (increase `mempool.mbufs`)"),
-            (self.dropped.malformed, "received frames were malformed or had a bad checksum"),
-            (self.dropped.foreign, "received frames were not addressed to the generator"),
-            (counters.retransmissions, "segments retransmitted"),
-            (counters.pool_exhausted, "segments dropped: buffer pool exhausted"),
-            (
-                counters.scoreboard_exhausted,
-                "scoreboard allocations failed: no space to track a sent segment",
-            ),
+            self.wire.lost,
+            self.dropped.malformed,
+            self.dropped.foreign,
+            counters.retransmissions,
+            counters.pool_exhausted,
+            counters.scoreboard_exhausted,
         ];
-        let counts = counts.into_iter().filter(|(count, _)| *count > 0);
-        let mut warnings: Vec<String> =
-            counts.map(|(count, description)| format!("{count} {description}")).collect();
-        warnings.extend((self.device_warnings)());
-        warnings
+        super::new_warnings(WARNINGS, counts, &mut self.reported)
     }
 }
 

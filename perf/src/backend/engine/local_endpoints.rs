@@ -9,7 +9,7 @@ use crate::cli::ranges::{AddressRange, PortRange};
 
 /// Allocates address and port pairs, each to one connection at a time. Pairs that were never used come first, followed
 /// by the least recently released.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct LocalEndpoints {
     addresses: AddressRange,
     ports: PortRange,

@@ -1,7 +1,7 @@
-//! The transport that uses Holdfast's TCP over DPDK. One shard acts as the client in a poll loop on one core, which is
-//! designed to saturate a node.
+//! The transport that uses Holdfast's TCP over DPDK. Each thread has a poll loop and a shard, which acts as the client
+//! and optionally as the backend.
 //!
-//! The packet path does not allocate, lock, or make system calls except to read the clock. Start reading at [`start`],
+//! The packet path does not allocate, lock, or make system calls except to read the clock. Start reading at [`Device`],
 //! then at `generator`, which contains the poll loop.
 
 mod backoff;
@@ -10,6 +10,7 @@ mod device;
 mod generator;
 mod local_endpoints;
 mod neighbor;
+mod sharing;
 mod wire;
 
 #[cfg(test)]
@@ -23,16 +24,21 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use engine::addr::Endpoint;
 use engine::content::Content;
-use engine::settings::{ServiceKind, ServiceSettings, Settings, SettingsBuilder, TcpConfig};
+use engine::settings::{
+    ServiceKind, ServiceSettings, Settings, SettingsBuilder, StreamLength, TcpConfig,
+};
 use engine::shard::Shard;
 use worker::{DpdkNic, Nic};
 
 use crate::cli::load::BackendArgs;
 use crate::cli::ranges::AddressRange;
 use backoff::IdleBackoff;
+pub use device::Device;
 use generator::Generator;
 pub use local_endpoints::LocalEndpoints;
 use neighbor::Neighbor;
+use sharing::Sharing;
+use wire::Wire;
 
 /// The transport over a DPDK device.
 pub type Engine = Generator<DpdkNic>;
@@ -70,22 +76,15 @@ impl fmt::Display for Unreachable {
 
 impl std::error::Error for Unreachable {}
 
-/// Opens the device and resolves the next hop to `target`, for a load of up to `connections` concurrent connections.
-/// Must be called on the thread that will poll.
-///
-/// # Errors
-/// Returns an error if the arguments are invalid, the machine lacks a required resource, or the target is
-/// [`Unreachable`] (see [`anyhow::Error::downcast_ref`]).
-pub fn start(args: &BackendArgs, target: SocketAddr, connections: u32) -> anyhow::Result<Engine> {
-    let plan = Plan::new(args, target, connections)?;
-    let opened = device::open(args)?;
-    let device = opened.description.clone();
-    let (hop, target) = (plan.neighbor.hop(), plan.target_address);
-    let mut engine = plan.generator(opened.nic, opened.backoff, opened.name);
-    let nic = opened.device;
-    engine.set_device_warnings(move || nic.warnings());
-    ensure!(engine.resolve_next_hop(HOP_TIMEOUT), Unreachable { hop, target, device });
-    Ok(engine)
+/// Returns a warning for each count that exceeds its `reported` value, which it then replaces.
+fn new_warnings<const N: usize>(
+    descriptions: [&str; N],
+    counts: [u64; N],
+    reported: &mut [u64; N],
+) -> Vec<String> {
+    let before = std::mem::replace(reported, counts);
+    let advanced = (0..N).filter(|at| counts[*at] > before[*at]);
+    advanced.map(|at| format!("{} {}", counts[at] - before[at], descriptions[at])).collect()
 }
 
 /// The settings that are computed before the device is opened.
@@ -94,7 +93,6 @@ struct Plan {
     endpoints: LocalEndpoints,
     neighbor: Neighbor,
     target: Endpoint,
-    target_address: IpAddr,
 }
 
 impl Plan {
@@ -113,26 +111,45 @@ impl Plan {
         let neighbor = Neighbor::new(network, sources, args.gateway, target.ip())?;
         let config = config(connections, args);
         let config = config.build()?;
-        let target_address = target.ip();
-        let target = Endpoint::new(target_address, target.port());
-        Ok(Plan { config, endpoints, neighbor, target, target_address })
+        let target = Endpoint::new(target.ip(), target.port());
+        Ok(Plan { config, endpoints, neighbor, target })
     }
 
-    fn generator<N: Nic>(self, nic: N, backoff: IdleBackoff, name: String) -> Generator<N> {
-        let shard = Shard::with_settings(0, self.config, Arc::new(Content::default()));
-        Generator::new(nic, shard, self.endpoints, self.neighbor, self.target, backoff, name)
+    fn generator<N: Nic>(
+        &self,
+        nic: N,
+        sharing: Option<Sharing<N::Frame>>,
+        backoff: IdleBackoff,
+        name: &str,
+    ) -> Generator<N> {
+        let Plan { config, endpoints, neighbor, target } = self;
+        let wire = Wire::new(nic, sharing, !target.addr.is_ipv4());
+        let shard = Shard::with_settings(0, Arc::clone(config), Arc::new(Content::default()));
+        let name = name.to_owned();
+        Generator::new(wire, shard, endpoints.clone(), neighbor.clone(), *target, backoff, name)
     }
 }
 
 /// Returns a configuration with one service for all connections, buffers large enough for a fast stream, and memory for
 /// the expected amount of data in flight.
 fn config(connections: u32, args: &BackendArgs) -> SettingsBuilder {
-    // With an echo port, the relay connects back to this shard, which doubles the number of connections.
-    let connections = connections.saturating_mul(if args.echo_port.is_some() { 2 } else { 1 });
-    let mut service = ServiceSettings::new("load", 1, ServiceKind::External);
-    service.send_buffer_bytes = BUFFER_BYTES;
-    service.recv_buffer_bytes = BUFFER_BYTES;
-    let echo = args.echo_port.map(|port| ServiceSettings::new("echo", port, ServiceKind::Echo));
+    let service = |name, port, kind| {
+        let mut service = ServiceSettings::new(name, port, kind);
+        service.send_buffer_bytes = BUFFER_BYTES;
+        service.recv_buffer_bytes = BUFFER_BYTES;
+        service
+    };
+    let stream = ServiceKind::Stream { length: StreamLength::Endless, rate_bps: None, seed: 0 };
+    let backends = [
+        args.echo_port.map(|port| service("echo", port, ServiceKind::Echo)),
+        args.discard_port.map(|port| service("discard", port, ServiceKind::Discard)),
+        args.stream_port.map(|port| service("stream", port, stream)),
+    ];
+    let mut services = vec![service("load", 1, ServiceKind::External)];
+    services.extend(backends.into_iter().flatten());
+
+    // As a backend, the shard also has the other end of each connection.
+    let connections = connections.saturating_mul(if services.len() > 1 { 2 } else { 1 });
     SettingsBuilder::default().with(|it| {
         it.max_connections = connections.saturating_add(SPARE_CONNECTIONS);
         it.pool_blocks = connections.saturating_mul(2).clamp(32_768, 524_288);
@@ -140,7 +157,7 @@ fn config(connections: u32, args: &BackendArgs) -> SettingsBuilder {
         it.mtu = args.mtu;
         it.isn_key = random_key();
         it.tcp = TcpConfig { msl_us: MSL_US, ..TcpConfig::default() };
-        it.services = std::iter::once(service).chain(echo).collect();
+        it.services = services;
     })
 }
 

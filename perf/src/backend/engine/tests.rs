@@ -142,7 +142,7 @@ fn generator(
         sleep_us: 1,
         coalesce_us: 0,
     };
-    (plan.generator(nic, IdleBackoff::new(idle), "memory".to_owned()), wire)
+    (plan.generator(nic, None, IdleBackoff::new(idle), "memory"), wire)
 }
 
 struct World {
@@ -322,7 +322,7 @@ fn malformed_and_unrelated_frames_are_counted() {
     lldp[12..14].copy_from_slice(&[0x88, 0xcc]);
     world.server.wire.deliver(lldp);
     world.generator.poll(0, &mut world.notices).unwrap();
-    let warnings = world.generator.warnings();
+    let warnings = world.generator.take_warnings();
     assert!(warnings[0].starts_with("1 received frames were malformed"), "{warnings:?}");
     assert!(
         warnings[1].starts_with("1 received frames were not addressed to the generator"),

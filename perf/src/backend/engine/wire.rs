@@ -10,6 +10,7 @@ use worker::nic::BURST;
 use worker::{Frame, Nic};
 
 use super::neighbor::NeighborMessage;
+use super::sharing::Sharing;
 
 /// Maximum number of frames queued for the NIC. The shard sends no data while frames are queued, so only responses to
 /// unmatched segments can approach this limit.
@@ -19,6 +20,8 @@ const MAX_BACKLOG: usize = 16_384;
 #[derive(Debug)]
 pub(super) struct Wire<N: Nic> {
     pub nic: N,
+    /// Present if other threads use the same device.
+    pub sharing: Option<Sharing<N::Frame>>,
     burst: ArrayVec<N::Frame, BURST>,
     backlog: VecDeque<N::Frame>,
     /// EtherType of the IP version in use.
@@ -31,10 +34,11 @@ pub(super) struct Wire<N: Nic> {
 
 impl<N: Nic> Wire<N> {
     /// Creates the transmit path for IPv6 if `ipv6` is true, and for IPv4 otherwise.
-    pub fn new(nic: N, ipv6: bool) -> Wire<N> {
+    pub fn new(nic: N, sharing: Option<Sharing<N::Frame>>, ipv6: bool) -> Wire<N> {
         let ethertype = if ipv6 { ethernet::ETHERTYPE_IPV6 } else { ethernet::ETHERTYPE_IPV4 };
         let mut wire = Wire {
             nic,
+            sharing,
             ethertype,
             burst: ArrayVec::new(),
             backlog: VecDeque::new(),
@@ -61,7 +65,10 @@ impl<N: Nic> Wire<N> {
     #[inline]
     pub fn transmit(&mut self) {
         while !self.burst.is_empty() {
-            self.nic.transmit(&mut self.burst);
+            match &self.sharing {
+                None => self.nic.transmit(&mut self.burst),
+                Some(sharing) => sharing.transmit(&mut self.nic, &mut self.burst),
+            }
             if !self.burst.is_empty() {
                 return;
             }

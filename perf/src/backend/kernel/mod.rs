@@ -6,6 +6,7 @@ mod socket;
 mod tests;
 
 use std::io;
+use std::mem::MaybeUninit;
 use std::net::{IpAddr, SocketAddr};
 use std::num::NonZeroU64;
 use std::os::fd::OwnedFd;
@@ -21,7 +22,6 @@ use crate::backend::engine::LocalEndpoints;
 use crate::cli::load::BackendArgs;
 use crate::cli::ranges::AddressRange;
 use crate::load::transport::{Events, Failure, Index, Notice, Stream, Transport};
-use crate::system::pin;
 use socket::Socket;
 
 /// Maximum number of events per `epoll_wait` call.
@@ -44,15 +44,15 @@ pub struct Kernel {
     epoll: OwnedFd,
     queue_depth: QueueDepth,
     start: Instant,
+    idle_ns: u64,
     sockets: Vec<Option<Socket>>,
-    events: Vec<epoll::Event>,
     /// Pending notices for connections that were found to be closed outside of a poll.
     ended: Vec<Notice>,
     buffer: Vec<u8>,
 }
 
 impl Kernel {
-    /// Creates a transport for the given number of concurrent connections.
+    /// Creates one thread's transport. `connections` is the number of concurrent connections of all threads.
     ///
     /// # Errors
     /// Fails if the open file limit is too low or a bind address does not belong to this host.
@@ -61,10 +61,6 @@ impl Kernel {
         target: SocketAddr,
         connections: u32,
     ) -> anyhow::Result<Kernel> {
-        if let Some(core) = args.core {
-            pin(core)?;
-        }
-
         let needed = u64::from(connections) + SPARE_FILES;
         if let Err((limit, error)) = raise_file_limit(needed) {
             bail!(
@@ -83,7 +79,12 @@ impl Kernel {
                      --bind or --ports",
                     endpoints.total()
                 );
-                Some(endpoints)
+                // The threads would otherwise compete for the same endpoints.
+                Some(if args.threads > 1 {
+                    endpoints.starting_at(fastrand::u32(..))
+                } else {
+                    endpoints
+                })
             }
             None => None,
         };
@@ -98,8 +99,8 @@ impl Kernel {
                 .context("cannot create an epoll instance")?,
             queue_depth: QueueDepth::open().context("cannot open a sock_diag(7) netlink socket")?,
             start: Instant::now(),
+            idle_ns: 0,
             sockets: Vec::new(),
-            events: Vec::with_capacity(MAX_EVENTS),
             ended: Vec::new(),
             buffer: vec![0; READ_BUFFER_BYTES],
         })
@@ -192,6 +193,10 @@ impl Transport for Kernel {
         u64::try_from(self.start.elapsed().as_nanos()).unwrap_or(u64::MAX)
     }
 
+    fn idle_ns(&self) -> u64 {
+        self.idle_ns
+    }
+
     fn open(&mut self, index: Index) -> Result<(), Failure> {
         let slot = index as usize;
         if slot >= self.sockets.len() {
@@ -215,19 +220,21 @@ impl Transport for Kernel {
 
     fn poll(&mut self, until_ns: u64, notices: &mut Vec<Notice>) -> anyhow::Result<()> {
         loop {
-            let left_ns = until_ns.saturating_sub(self.now_ns());
+            let before_ns = self.now_ns();
+            let left_ns = until_ns.saturating_sub(before_ns);
             let asleep_ns = if self.ended.is_empty() { left_ns } else { 0 };
             let timeout = timespec(Duration::from_nanos(asleep_ns.saturating_sub(OVERSLEEP_NS)));
-            self.events.clear();
-            let spare = rustix::buffer::spare_capacity(&mut self.events);
-            match epoll::wait(&self.epoll, spare, Some(&timeout)) {
-                Ok(_) => {}
+            let mut buffer = [MaybeUninit::uninit(); MAX_EVENTS];
+            let events = match epoll::wait(&self.epoll, &mut buffer, Some(&timeout)) {
+                Ok((events, _)) => events,
                 Err(Errno::INTR) => return Ok(()),
                 Err(errno) => bail!("epoll_wait failed: {}", io::Error::from(errno)),
-            }
+            };
+            self.idle_ns += self.now_ns() - before_ns;
+
             notices.append(&mut self.ended);
-            for event_index in 0..self.events.len() {
-                let (data, flags) = (self.events[event_index].data, self.events[event_index].flags);
+            for event in events {
+                let (data, flags) = (event.data, event.flags);
                 let index = Index::try_from(data.u64()).expect("epoll data is a connection index");
                 notices.extend(self.handle_event(index, flags));
             }

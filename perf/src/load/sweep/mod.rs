@@ -1,22 +1,26 @@
-//! `holdfast-perf sweep`: a closed-loop run, open-loop steps at increasing rates, and a failover run.
+//! `holdfast-perf sweep`: a closed-loop run, open-loop steps at increasing rates, the maximum rates of further services,
+//! and a failover run.
 
 mod files;
+mod jobs;
 mod nodes;
+mod packets;
+mod status;
 
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use anyhow::{anyhow, ensure};
+use anyhow::ensure;
 
-use self::nodes::Nodes;
-use super::driver::{Control, StopReason};
-use super::failover::{FaultCommand, NoFault};
-use super::job::rpc_job;
+use self::nodes::{Nodes, Reading};
+use self::packets::Packets;
+use super::driver::StopReason;
+use super::failover::FaultCommand;
 use super::run::{Finished, interrupt_flag, measure};
+use crate::backend::Backend;
 use crate::cli::EXIT_FAILURE;
-use crate::cli::load::{CommonArgs, LengthArgs, OutputArgs, RpcArgs};
-use crate::cli::sweep::SweepArgs;
-use crate::report::sweep::{Run, Stage, Sweep};
+use crate::cli::sweep::{BulkPorts, Service, SweepArgs};
+use crate::report::sweep::{Run, Stage, Sweep, Takeover, Workload};
 use crate::result::Failures;
 
 /// The default steps, in percent of the closed-loop maximum.
@@ -27,20 +31,27 @@ const DEFAULT_STEPS: [f64; 6] = [10.0, 25.0, 50.0, 75.0, 90.0, 100.0];
 /// # Errors
 /// Fails if the options are invalid, the host lacks a required resource, or a file cannot be written.
 pub fn run(args: &SweepArgs) -> anyhow::Result<ExitCode> {
-    // DPDK can be initialized only once per process, but every run starts its own backend.
-    ensure!(args.backend.kernel, "cannot sweep over DPDK; use --kernel instead of --device");
     let is_blank = args.kill.as_ref().is_some_and(|command| command.trim().is_empty());
     ensure!(!is_blank, "invalid --kill: expected a shell command");
+    jobs::job(args, Stage::Maximum, "", args.target.port())?.check_threads()?;
+    let packets = Packets::new(args)?;
     files::check(args)?;
     let nodes = Nodes::new(&args.node, args.timeout)?;
 
     let interrupted = interrupt_flag()?;
-    let sweep =
-        Sweep { label: args.label.clone(), has_kill: args.kill.is_some(), ..Sweep::default() };
-    let mut runner = Runner { args, interrupted: &interrupted, nodes, sweep };
-    let maximum = runner.measure(Stage::Maximum, "closed loop", &mut NoFault)?;
+    let connections = args.connections.max(jobs::MIN_STREAMS);
+    let backend = Backend::open(&args.backend, args.target, connections)?;
+    let sweep = Sweep {
+        label: args.label.clone(),
+        remarks: args.note.clone(),
+        has_kill: args.kill.is_some(),
+        ..Sweep::default()
+    };
+    let mut runner = Runner { args, interrupted: &interrupted, backend, nodes, sweep };
+
+    let maximum = runner.measure(Stage::Maximum, "closed loop", args.target.port(), None)?;
     // From here on, an error must not discard the completed runs.
-    if let Err(error) = runner.after_maximum(maximum) {
+    if let Err(error) = runner.after_maximum(maximum, packets) {
         runner.sweep.error = Some(format!("{error:#}"));
     }
     runner.sweep.interrupted = interrupted.load(Ordering::Relaxed);
@@ -51,20 +62,28 @@ pub fn run(args: &SweepArgs) -> anyhow::Result<ExitCode> {
 struct Runner<'a> {
     args: &'a SweepArgs,
     interrupted: &'a AtomicBool,
+    backend: Backend,
     nodes: Nodes<'a>,
     sweep: Sweep,
 }
 
 impl Runner<'_> {
-    fn after_maximum(&mut self, maximum: f64) -> anyhow::Result<()> {
+    fn after_maximum(&mut self, maximum: f64, packets: Option<Packets>) -> anyhow::Result<()> {
         let steps = steps(&self.args.rates, maximum);
-        for (rate, name) in &steps {
+        let port = self.args.target.port();
+        let stepped = steps.iter().map(|(rate, name)| (Stage::Step(*rate), name.clone(), port));
+        for (stage, name, port) in stepped.chain(self.args.service.iter().flat_map(runs_of)) {
             if self.must_stop() {
                 return Ok(());
             }
             ensure!(maximum > 0.0, "no request completed in the closed loop; raise --duration");
-            self.measure(Stage::Step(*rate), name, &mut NoFault)?;
+            self.measure(stage, &name, port, None)?;
         }
+
+        if let Some(packets) = packets.filter(|_| !self.must_stop()) {
+            self.flood(packets)?;
+        }
+
         // Half of the capacity remains free to clear the backlog of the pause.
         let rate = (steps.last().map_or(maximum, |step| step.0.min(maximum)) / 2.0).ceil();
         match &self.args.kill {
@@ -75,24 +94,43 @@ impl Runner<'_> {
 
     /// A pair that has already failed is not killed, since its failover would prove nothing.
     fn must_stop(&self) -> bool {
-        self.sweep.has_failed() || self.interrupted.load(Ordering::Relaxed)
+        self.sweep.has_failed() || self.is_interrupted()
+    }
+
+    fn is_interrupted(&self) -> bool {
+        self.interrupted.load(Ordering::Relaxed)
     }
 
     fn fail_over(&mut self, command: &str, rate: f64) -> anyhow::Result<()> {
+        let before = self.nodes.await_sync()?;
         let mut fault =
             FaultCommand::new(command, self.args.failover_duration / 4).printing_to_stderr();
-        self.measure(Stage::Failover(rate), "failover", &mut fault)?;
+        self.measure(Stage::Failover(rate), "failover", self.args.target.port(), Some(&mut fault))?;
+
         let is_late = fault.is_pending();
         let text = match fault.wait() {
             // An interrupt cancels the command, and one from a terminal also ends a running command.
-            _ if self.interrupted.load(Ordering::Relaxed) => return Ok(()),
+            _ if self.is_interrupted() => return Ok(()),
             Err(error) => format!("{error:#}"),
             Ok(()) if is_late => {
                 "the kill command ended after the load, so the failover may not have been \
                 measured; raise --failover-duration"
                     .to_owned()
             }
-            Ok(()) => return Ok(()),
+            Ok(()) if self.nodes.is_empty() => return Ok(()),
+            Ok(()) => {
+                let after: Vec<_> = self.nodes.statuses().into_iter().flatten().collect();
+                match status::verify_takeover(&before, &after) {
+                    Ok(change) => {
+                        self.sweep.takeover = Takeover::Verified(change);
+                        return Ok(());
+                    }
+                    Err(problem) => {
+                        self.sweep.takeover = Takeover::Missing;
+                        problem
+                    }
+                }
+            }
         };
         if let Some(run) = self.sweep.runs.last_mut() {
             run.result.failures.push(Failures { text, count: 1 });
@@ -105,16 +143,16 @@ impl Runner<'_> {
         &mut self,
         stage: Stage,
         name: &str,
-        control: &mut (dyn Control + Send),
+        port: u16,
+        fault: Option<&mut FaultCommand>,
     ) -> anyhow::Result<f64> {
         eprintln!("holdfast-perf: measuring: {name}");
-        // Without the final liveness check, a connection that is lost silently would count as alive.
-        let job = rpc_job(rpc_args(self.args, stage, name), true)?;
-        let run = || measure(job, control, stage.is_failover(), self.interrupted);
-        // A separate thread keeps --core from also pinning the recorder threads of later runs.
-        let finished = std::thread::scope(|scope| scope.spawn(run).join());
+        let job = jobs::job(self.args, stage, name, port)?;
+        let mut before = None;
+        let on_start = || before = (!stage.is_failover()).then(|| self.nodes.read());
         let Finished { mut result, warnings, stop_reason, .. } =
-            finished.map_err(|_| anyhow!("the workload thread panicked"))??;
+            measure(&mut self.backend, &job, fault, self.interrupted, on_start)?;
+
         match stop_reason {
             // A run that timed out skips the liveness check, and none of its connections responded.
             Some(StopReason::Timeout) => result.connections.alive = 0,
@@ -123,22 +161,56 @@ impl Runner<'_> {
             }
             _ => {}
         }
-        if !stage.is_failover() {
-            match self.nodes.read() {
-                Ok(nodes) => result.nodes = nodes,
-                // An interrupt from a terminal also ends the command.
-                Err(_) if self.interrupted.load(Ordering::Relaxed) => {}
-                Err(error) => {
-                    let text = format!("cannot read a node's histograms: {error:#}");
-                    self.sweep.error.get_or_insert(text);
-                }
-            }
-        }
 
         let achieved = result.requests_per_second;
-        self.sweep.runs.push(Run { stage, name: name.to_owned(), result, warnings });
+        self.add(Run { stage, name: name.to_owned(), result, warnings }, before);
         Ok(achieved)
     }
+
+    fn flood(&mut self, packets: Packets) -> anyhow::Result<()> {
+        let name = "forwarded 64 B packets";
+        eprintln!("holdfast-perf: measuring: {name}");
+        let label = jobs::label(self.args, name);
+        let mut before = None;
+        let on_start = || before = Some(self.nodes.read());
+        let result =
+            packets.measure(&mut self.backend, self.args, label, self.interrupted, on_start)?;
+
+        let stage = Stage::Rate(Workload::Packets);
+        self.add(Run { stage, name: name.to_owned(), result, warnings: Vec::new() }, before);
+        Ok(())
+    }
+
+    /// Completes a run with what the nodes have recorded since `before`.
+    fn add(&mut self, mut run: Run, before: Option<anyhow::Result<Vec<Reading>>>) {
+        let since = |before: Vec<Reading>| -> anyhow::Result<Vec<_>> {
+            self.nodes.read()?.iter().zip(&before).map(|(now, before)| now.since(before)).collect()
+        };
+        match before.map(|before| before.and_then(since)) {
+            Some(Ok(nodes)) => run.result.nodes = nodes,
+            // An interrupt from a terminal also ends the command.
+            Some(Err(error)) if !self.is_interrupted() => {
+                let text = format!("cannot read a node's histograms: {error:#}");
+                self.sweep.error.get_or_insert(text);
+            }
+            _ => {}
+        }
+
+        let is_limited = run.is_sustained() != Some(true) && run.result.generator.is_some();
+        run.result.limited_by = is_limited.then(|| run.result.find_limit());
+        self.sweep.runs.push(run);
+    }
+}
+
+/// Returns the stage, name and port of each run for a service.
+fn runs_of(service: &Service) -> Vec<(Stage, String, u16)> {
+    let mut runs =
+        vec![(Workload::Requests, service.requests), (Workload::Connections, service.requests)];
+    if let Some(BulkPorts { discard, stream }) = service.bulk {
+        runs.extend([(Workload::Download, stream), (Workload::Upload, discard)]);
+    }
+    let name = |workload: Workload| format!("{} {}", service.name, workload.name());
+    runs.into_iter().map(|(workload, port)| (Stage::Rate(workload), name(workload), port)).collect()
 }
 
 /// Returns the rate and name of each step, in ascending order.
@@ -152,24 +224,4 @@ fn steps(rates: &[f64], maximum: f64) -> Vec<(f64, String)> {
     steps.sort_by(|a, b| a.0.total_cmp(&b.0));
     steps.dedup();
     steps
-}
-
-fn rpc_args(args: &SweepArgs, stage: Stage, name: &str) -> RpcArgs {
-    let label =
-        args.label.as_ref().map_or_else(|| name.to_owned(), |label| format!("{label}: {name}"));
-    let duration = if stage.is_failover() { args.failover_duration } else { args.duration };
-    RpcArgs {
-        exchange: args.exchange.clone(),
-        connections: args.connections,
-        pipeline: args.pipeline,
-        rate: stage.offered(),
-        opening: args.opening.clone(),
-        length: LengthArgs { duration: Some(duration), count: None },
-        common: CommonArgs {
-            target: args.target,
-            timeout: args.timeout,
-            output: OutputArgs { label: Some(label), ..OutputArgs::default() },
-            backend: args.backend.clone(),
-        },
-    }
 }

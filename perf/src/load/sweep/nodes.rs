@@ -1,45 +1,50 @@
-//! Reads the nodes' own histograms between the runs. It subtracts readings, because a reset would disturb monitoring.
+//! Reads the nodes before and after each run. It subtracts readings, because a reset would disturb monitoring.
 
 use std::collections::BTreeMap;
 use std::process::{Command, Stdio};
 use std::sync::mpsc::channel;
-use std::time::Duration;
+use std::thread;
+use std::time::{Duration, Instant};
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use hdrhistogram::Histogram;
 use rustix::process::{Pid, Signal, kill_process};
 use serde::{Deserialize, de::DeserializeOwned};
-use serde_json::Value;
 
+use super::status::Status;
 use crate::result::{LatencySummary, NodeResult};
 
+const SYNC_POLL: Duration = Duration::from_millis(200);
+
 pub struct Nodes<'a> {
-    nodes: Vec<Node<'a>>,
+    commands: &'a [String],
     timeout: Duration,
 }
 
-struct Node<'a> {
-    command: &'a str,
-    last: Reading,
-}
-
-/// The output of `holdfast status --json`.
-#[derive(Deserialize)]
-struct Status {
-    node: String,
-    role: String,
-    details: Value,
+/// The state of one node at one time.
+pub struct Reading {
+    status: Status,
+    latency: Latency,
 }
 
 /// The output of `holdfast status --latency --json`.
 #[derive(Default, Deserialize)]
-struct Reading {
+struct Latency {
     now_us: u64,
     since_us: u64,
-    all: BTreeMap<String, Distribution>,
+    all: Distributions,
+    #[serde(default)]
+    workers: Vec<Worker>,
     #[serde(default)]
     untimed_packets: u64,
 }
+
+#[derive(Deserialize)]
+struct Worker {
+    distributions: Distributions,
+}
+
+type Distributions = BTreeMap<String, Distribution>;
 
 #[derive(Deserialize)]
 struct Distribution {
@@ -53,64 +58,120 @@ struct Bucket {
 }
 
 impl<'a> Nodes<'a> {
-    /// Takes the first reading, so that a wrong command fails before any load is sent.
+    /// Takes a first reading, so that a wrong command fails before any load is sent.
     pub fn new(commands: &'a [String], timeout: Duration) -> anyhow::Result<Self> {
-        let nodes = commands.iter().map(|command| Node { command, last: Reading::default() });
-        let mut nodes = Nodes { nodes: nodes.collect(), timeout };
+        let nodes = Nodes { commands, timeout };
         let first = nodes.read().context(
-            "invalid --node: expected a command that runs holdfast, such as 'ssh left holdfast'",
+            "invalid --node: expected a command that runs holdfast, such as 'ssh left holdfast' or \
+             'HOLDFAST_SOCKET=PATH holdfast'",
         )?;
 
-        for (index, NodeResult { name, .. }) in first.iter().enumerate() {
-            let is_new = first[..index].iter().all(|other| other.name != *name);
+        for (index, Reading { status, .. }) in first.iter().enumerate() {
+            let name = &status.node;
+            let is_new = first[..index].iter().all(|other| other.status.node != *name);
             ensure!(is_new, "invalid --node: two commands reach node {name}; remove one");
         }
         Ok(nodes)
     }
 
-    /// Returns what each node has recorded since the previous call.
-    pub fn read(&mut self) -> anyhow::Result<Vec<NodeResult>> {
-        self.nodes.iter_mut().map(|node| node.read(self.timeout)).collect()
+    pub fn is_empty(&self) -> bool {
+        self.commands.is_empty()
+    }
+
+    /// Reads all nodes at the same time, because a download continues meanwhile.
+    pub fn read(&self) -> anyhow::Result<Vec<Reading>> {
+        let (latencies, statuses) = thread::scope(|scope| {
+            let latencies = scope.spawn(|| self.query_all("status --latency --json"));
+            let statuses = self.statuses();
+            (latencies.join().map_err(|_| anyhow!("a query thread panicked")), statuses)
+        });
+        let reading = |(latency, status)| Ok(Reading { latency: latency?, status: status? });
+        latencies?.into_iter().zip::<Vec<anyhow::Result<_>>>(statuses).map(reading).collect()
+    }
+
+    pub fn statuses(&self) -> Vec<anyhow::Result<Status>> {
+        self.query_all("status --json")
+    }
+
+    /// Waits for the cluster to be in sync, and returns the nodes' statuses.
+    pub fn await_sync(&self) -> anyhow::Result<Vec<Status>> {
+        let start = Instant::now();
+        loop {
+            let statuses = self.statuses().into_iter().collect::<anyhow::Result<Vec<_>>>()?;
+            if statuses.iter().all(Status::is_protected) {
+                return Ok(statuses);
+            }
+            ensure!(
+                start.elapsed() < self.timeout,
+                "the primary was not killed, because no backup is in sync; check `holdfast status`"
+            );
+            thread::sleep(SYNC_POLL);
+        }
+    }
+
+    fn query_all<T: DeserializeOwned + Send>(&self, arguments: &str) -> Vec<anyhow::Result<T>> {
+        thread::scope(|scope| {
+            let start = |command| {
+                scope.spawn(move || query(&format!("{command} {arguments}"), self.timeout))
+            };
+            let threads: Vec<_> = self.commands.iter().map(start).collect();
+            let results = threads.into_iter().map(|thread| thread.join());
+            results.map(|result| result.map_err(|_| anyhow!("a query thread panicked"))?).collect()
+        })
     }
 }
 
-impl Node<'_> {
-    fn read(&mut self, timeout: Duration) -> anyhow::Result<NodeResult> {
-        let command = self.command;
-        let reading: Reading = query(&format!("{command} status --latency --json"), timeout)?;
-        let status: Status = query(&format!("{command} status --json"), timeout)?;
+impl Reading {
+    /// Returns what the node has recorded since an earlier reading.
+    pub fn since(&self, earlier: &Reading) -> anyhow::Result<NodeResult> {
+        let Reading { status, latency } = self;
 
         // After a reset or a restart, the whole reading is new.
-        if reading.since_us != self.last.since_us || reading.now_us < self.last.now_us {
-            self.last = Reading::default();
-        }
+        let nothing = Latency::default();
+        let is_continuous = latency.since_us == earlier.latency.since_us
+            && latency.now_us >= earlier.latency.now_us;
+        let before = if is_continuous { &earlier.latency } else { &nothing };
+
         let mut histograms = BTreeMap::new();
-        for (name, distribution) in &reading.all {
-            let added = distribution.since(self.last.all.get(name))?;
+        for name in latency.all.keys() {
+            let added = added(name, &latency.all, Some(&before.all))?;
             histograms.extend(LatencySummary::of(&added)?.map(|summary| (name.clone(), summary)));
         }
-        let untimed_packets = reading.untimed_packets.saturating_sub(self.last.untimed_packets);
-        self.last = reading;
 
-        let driver = status.details["ports"][0]["driver"].as_str().map(str::to_owned);
-        Ok(NodeResult { name: status.node, role: status.role, driver, histograms, untimed_packets })
+        let mut busy_ns = Vec::new();
+        for (index, worker) in latency.workers.iter().enumerate() {
+            let before = before.workers.get(index).map(|worker| &worker.distributions);
+            let polls = added("poll_ns", &worker.distributions, before)?;
+            busy_ns.push((polls.mean() * polls.len() as f64) as u64);
+        }
+
+        Ok(NodeResult {
+            histograms,
+            busy_ns,
+            untimed_packets: latency.untimed_packets.saturating_sub(before.untimed_packets),
+            ..status.since(&earlier.status)
+        })
     }
 }
 
-impl Distribution {
-    fn since(&self, earlier: Option<&Distribution>) -> anyhow::Result<Histogram<u64>> {
-        let earlier = earlier.into_iter().flat_map(|earlier| &earlier.buckets);
-        let earlier = BTreeMap::from_iter(earlier.map(|bucket| (bucket.from, bucket.count)));
+/// Returns the samples that a histogram has gained.
+fn added(
+    name: &str,
+    now: &Distributions,
+    earlier: Option<&Distributions>,
+) -> anyhow::Result<Histogram<u64>> {
+    let earlier = earlier.and_then(|earlier| earlier.get(name));
+    let earlier = earlier.into_iter().flat_map(|earlier| &earlier.buckets);
+    let earlier = BTreeMap::from_iter(earlier.map(|bucket| (bucket.from, bucket.count)));
 
-        let mut histogram = Histogram::new(3)?;
-        for Bucket { from, count } in &self.buckets {
-            let added = count.saturating_sub(earlier.get(from).copied().unwrap_or(0));
-            if added > 0 {
-                histogram.record_n(*from, added)?;
-            }
+    let mut histogram = Histogram::new(3)?;
+    for Bucket { from, count } in now.get(name).into_iter().flat_map(|now| &now.buckets) {
+        let added = count.saturating_sub(earlier.get(from).copied().unwrap_or(0));
+        if added > 0 {
+            histogram.record_n(*from, added)?;
         }
-        Ok(histogram)
     }
+    Ok(histogram)
 }
 
 /// Runs a shell command, and parses its output.
@@ -124,7 +185,7 @@ fn query<T: DeserializeOwned>(line: &str, timeout: Duration) -> anyhow::Result<T
         .with_context(|| format!("cannot start a shell for `{line}`"))?;
     let pid = Pid::from_child(&child);
     let (sender, receiver) = channel();
-    std::thread::spawn(move || sender.send(child.wait_with_output()));
+    thread::spawn(move || sender.send(child.wait_with_output()));
 
     let Ok(output) = receiver.recv_timeout(timeout) else {
         let _already_exited = kill_process(pid, Signal::KILL);

@@ -190,6 +190,11 @@ impl Transport for Mock {
         self.now_ns
     }
 
+    /// Simulated time passes only in `poll`.
+    fn idle_ns(&self) -> u64 {
+        self.now_ns
+    }
+
     fn open(&mut self, index: Index) -> Result<(), Failure> {
         let slot = index as usize;
         if slot >= self.connections.len() {

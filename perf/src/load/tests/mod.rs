@@ -12,7 +12,6 @@ use super::workload::bulk::{Bulk, Direction};
 use super::workload::crr::{self, Crr};
 use super::workload::rpc::{Config, Pace, Rpc};
 use super::workload::{Exchange, Workload};
-use crate::load::failover::NoFault;
 use crate::load::progress::Progress;
 use crate::load::recorder::{self, Recorded};
 use mock::{Behavior, Loss, Mock, Server};
@@ -33,7 +32,7 @@ fn echo(connections: u32, pace: Pace) -> impl Workload {
 }
 
 fn run(behavior: Behavior, load: impl Workload, plan: Plan) -> (Outcome, Recorded) {
-    run_marked(behavior, load, plan, &mut NoFault)
+    run_marked(behavior, load, plan, &mut MarkOnce(None))
 }
 
 /// Like [`run`], but asserts that the run completes without errors.
@@ -54,7 +53,7 @@ fn run_marked(
     let recorder = recorder::start(samples, Progress::hidden(), false);
     let interrupted = AtomicBool::new(false);
     let mock = Mock::new(behavior);
-    let outcome = driver::run(mock, load, plan, meter, &interrupted, control);
+    let (outcome, _) = driver::run(mock, load, plan, meter, &interrupted, control);
     (outcome, recorder.join().unwrap())
 }
 
@@ -106,7 +105,7 @@ fn unsustainable_rate_is_reported_and_affects_latency() {
     let behavior = Behavior { round_trip_ns: 10 * MS, ..Behavior::default() };
     let (outcome, recorded) = run(behavior, echo(1, Pace::Open(200.0)), plan(Some(2 * SECOND)));
     assert!(outcome.tally.is_empty());
-    assert!(outcome.warnings[0].contains("did not keep up"), "{:?}", outcome.warnings);
+    assert!(outcome.warnings[0].contains("never sent"), "{:?}", outcome.warnings);
     assert!((198..=201).contains(&recorded.requests));
     assert!((399..=401).contains(&recorded.latency.len()), "{}", recorded.latency.len());
     assert!(recorded.latency.max() > 990 * MS);
@@ -215,7 +214,9 @@ fn idle_connections_are_checked_for_liveness() {
 struct MarkOnce(Option<String>);
 
 impl Control for MarkOnce {
-    fn on_measurement_start(&mut self) {}
+    fn may_start(&mut self) -> bool {
+        true
+    }
 
     fn next_mark(&mut self) -> Option<(Instant, String)> {
         self.0.take().map(|label| (Instant::now(), label))

@@ -1,5 +1,7 @@
 //! The `bulk` workload: byte streams at maximum throughput.
 
+use std::collections::VecDeque;
+
 use super::{Context, Index, Notice, Transport, Workload, base};
 use crate::load::errors::RunError;
 use crate::load::transport::{Events, Stream as _};
@@ -7,8 +9,8 @@ use engine::buffer::pattern;
 
 /// Maximum number of bytes per write call.
 const CHUNK_BYTES: u64 = 256 << 10;
-/// Maximum number of bytes to write in one batch, in case the send buffer is unbounded.
-const MAX_BATCH_BYTES: u64 = 64 << 20;
+/// Maximum number of bytes to write in one batch, because the network may drain the send buffer as fast as it is filled.
+const MAX_BATCH_BYTES: u64 = 1 << 20;
 /// Minimum interval between queries of the acknowledged bytes. The interval grows with the number of streams.
 const ACK_POLL_NS: u64 = 1_000_000;
 /// Amount that each active stream contributes to the query interval.
@@ -37,6 +39,8 @@ pub struct Bulk {
     /// Number of streams that are open and not yet complete.
     active: u64,
     next_ack_poll_ns: u64,
+    /// The streams whose send buffers still had space after a batch, so that no notice will come.
+    unblocked: VecDeque<Index>,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -47,6 +51,7 @@ struct Stream {
     progress_ns: u64,
     longest_stall_ns: u64,
     is_active: bool,
+    is_unblocked: bool,
 }
 
 impl Bulk {
@@ -60,6 +65,7 @@ impl Bulk {
             stopped: false,
             active: 0,
             next_ack_poll_ns: 0,
+            unblocked: VecDeque::with_capacity(streams as usize),
         }
     }
 
@@ -75,8 +81,12 @@ impl Bulk {
             let accepted = out.write_pattern(base(index).wrapping_add(stream.written), len);
             stream.written += accepted;
             if accepted < len {
-                break;
+                return;
             }
+        }
+
+        if end < self.limit && !std::mem::replace(&mut stream.is_unblocked, true) {
+            self.unblocked.push_back(index);
         }
     }
 
@@ -207,15 +217,22 @@ impl Workload for Bulk {
     }
 
     fn run_due<T: Transport>(&mut self, context: &mut Context<T>) -> u64 {
-        if self.direction != Direction::Up || self.active == 0 {
-            return u64::MAX;
+        if let Some(index) = self.unblocked.pop_front() {
+            self.streams[index as usize].is_unblocked = false;
+            self.write(context, index);
         }
-        if context.now_ns >= self.next_ack_poll_ns {
+
+        let counts_acks = self.direction == Direction::Up && self.active > 0;
+        if counts_acks && context.now_ns >= self.next_ack_poll_ns {
             self.poll_acknowledged(context);
             let interval_ns = ACK_POLL_NS.max(ACK_POLL_NS_PER_STREAM * self.active);
             self.next_ack_poll_ns = context.now_ns + interval_ns;
         }
-        self.next_ack_poll_ns
+
+        if !self.unblocked.is_empty() {
+            return context.now_ns;
+        }
+        if counts_acks { self.next_ack_poll_ns } else { u64::MAX }
     }
 
     fn inspect<T: Transport>(&mut self, context: &mut Context<T>) {

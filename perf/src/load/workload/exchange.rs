@@ -7,7 +7,7 @@ use crate::load::transport::Stream;
 use engine::buffer::pattern;
 
 /// The request to send and the response to expect.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub enum Exchange {
     /// A chunk of the pattern, which the server echoes.
     Echo {

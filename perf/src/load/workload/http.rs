@@ -12,7 +12,7 @@ const MAX_HEAD: usize = 16 << 10;
 const MAX_HEADERS: usize = 512;
 
 /// A GET request and the state needed to verify its responses.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Http {
     request: Vec<u8>,
     /// Length and checksum of the first response body. All later bodies must match.

@@ -14,6 +14,9 @@ const MAX_LIVENESS_CHECKS: u64 = 1024;
 /// Maximum number of connections to check for stalls per call to `inspect`.
 const INSPECT_BATCH: u32 = 4096;
 
+/// Part of the warning about an open loop that has fallen behind.
+pub const UNSENT: &str = "scheduled requests were never sent";
+
 /// Determines when requests are sent.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Pace {
@@ -311,7 +314,7 @@ impl Rpc {
             }
             index = next;
         }
-        context.now_ns
+        schedule.due_ns(self.issued)
     }
 
     fn verify_batch<T: Transport>(&mut self, context: &mut Context<T>, from: Index) -> u64 {
@@ -454,8 +457,8 @@ impl Workload for Rpc {
     fn warnings(&self) -> Vec<String> {
         let warning = || {
             format!(
-                "the target did not keep up with the rate: {} scheduled requests were never sent; their wait until \
-                 the end of the run is included in the latencies",
+                "{} {UNSENT}, because the target or the generator fell behind; their wait \
+                 until the end of the run is included in the latencies",
                 self.unsent
             )
         };

@@ -2,10 +2,10 @@
 
 use plotters::{
     prelude::{Circle, DrawingBackend},
-    style::Color,
+    style::{Color, RGBColor, WHITE},
 };
 
-use super::Sweep;
+use super::{Run, Sweep};
 use crate::report::{
     chart::{Axis, chart},
     header::Header,
@@ -20,8 +20,21 @@ pub struct Curves {
     title: &'static str,
     y: (Axis, &'static str),
     names: Vec<&'static str>,
-    /// The offered load of each step, and its position on the y axis for each name.
-    steps: Vec<(f64, Vec<f64>)>,
+    steps: Vec<Step>,
+}
+
+#[derive(Debug)]
+struct Step {
+    offered: f64,
+    is_sustained: bool,
+    /// The position on the y axis for each name.
+    heights: Vec<f64>,
+}
+
+impl Step {
+    fn new(offered: f64, run: &Run, heights: Vec<f64>) -> Step {
+        Step { offered, is_sustained: run.is_sustained() == Some(true), heights }
+    }
 }
 
 fn rate_axis(rates: impl Iterator<Item = f64>) -> Axis {
@@ -30,9 +43,12 @@ fn rate_axis(rates: impl Iterator<Item = f64>) -> Axis {
 
 impl Curves {
     pub fn throughput(sweep: &Sweep) -> Curves {
-        let steps: Vec<_> =
-            sweep.steps().map(|(rate, run)| (rate, vec![run.requests_per_second, rate])).collect();
-        let y = (rate_axis(steps.iter().flat_map(|step| step.1.clone())), "requests per second");
+        let step = |(rate, run): (f64, &Run)| {
+            Step::new(rate, run, vec![run.result.requests_per_second, rate])
+        };
+        let steps: Vec<_> = sweep.steps().map(step).collect();
+        let heights = steps.iter().flat_map(|step| step.heights.clone());
+        let y = (rate_axis(heights), "requests per second");
         Curves {
             title: "Achieved against offered load",
             y,
@@ -42,14 +58,20 @@ impl Curves {
     }
 
     pub fn latency(sweep: &Sweep) -> Curves {
-        let summaries =
-            || sweep.steps().filter_map(|(rate, run)| Some((rate, run.latency_ns.as_ref()?)));
-        let lowest = summaries().map(|(_, latency)| latency.p50).min().unwrap_or(1);
-        let highest = summaries().map(|(_, latency)| latency.max).max().unwrap_or(1);
+        let summaries = || {
+            sweep
+                .steps()
+                .filter_map(|(rate, run)| Some((rate, run, run.result.latency_ns.as_ref()?)))
+        };
+        let lowest = summaries().map(|(.., latency)| latency.p50).min().unwrap_or(1);
+        let highest = summaries().map(|(.., latency)| latency.max).max().unwrap_or(1);
         let y = (Axis::log_time(lowest as f64, highest as f64), "latency");
+
         let height = |ns: u64| (ns.max(1) as f64).log10();
-        let steps =
-            summaries().map(|(rate, l)| (rate, [l.p50, l.p99, l.p99_9, l.max].map(height).into()));
+        let steps = summaries().map(|(rate, run, latency)| {
+            let values = [latency.p50, latency.p99, latency.p99_9, latency.max];
+            Step::new(rate, run, values.map(height).into())
+        });
         let names = vec!["p50", "p99", "p99.9", "max"];
         Curves { title: "Latency against offered load", y, names, steps: steps.collect() }
     }
@@ -61,15 +83,20 @@ impl Figure for Curves {
     }
 
     fn draw_panel<B: DrawingBackend>(&self, _: usize, area: &Area<B>) -> anyhow::Result<()> {
-        let x = rate_axis(self.steps.iter().map(|step| step.0));
+        let x = rate_axis(self.steps.iter().map(|step| step.offered));
         let mut chart = chart(area, self.title, (&x, "offered load"), (&self.y.0, self.y.1))?;
         // The first curve is the most important, so it is drawn on top.
         for index in (0..self.names.len()).rev() {
-            let points: Vec<_> = self.steps.iter().map(|(x, y)| (*x, y[index])).collect();
-            let dot =
-                |point: &(f64, f64)| Circle::new(*point, 4 * zoom(area), color(index).filled());
-            chart.draw_series(points.iter().map(dot)).map_err(draw_error)?;
-            line(&mut chart, zoom(area), index, points)?;
+            let point = |step: &Step| (step.offered, step.heights[index]);
+            line(&mut chart, zoom(area), index, self.steps.iter().map(point).collect())?;
+
+            let dot = |step, radius, color: RGBColor| {
+                Circle::new(point(step), radius * zoom(area), color.filled())
+            };
+            let dots = self.steps.iter().map(|step| dot(step, 5, color(index)));
+            let unsustained = self.steps.iter().filter(|step| !step.is_sustained);
+            let holes = unsustained.map(|step| dot(step, 3, WHITE));
+            chart.draw_series(dots.chain(holes)).map_err(draw_error)?;
         }
         Ok(())
     }

@@ -2,18 +2,19 @@
 
 use hdrhistogram::Histogram;
 
-use super::{Sweep, bars::Bars};
+use super::{Run, Sweep, bars::Bars};
 use crate::report::table::{Table, escape};
 use crate::report::unit::Unit;
 use crate::result::NodeResult;
 
 /// The name in the admin API, the title, the kind of sample and the unit of each histogram.
-const HISTOGRAMS: [(&str, &str, &str, Unit); 5] = [
+const HISTOGRAMS: [(&str, &str, &str, Unit); 6] = [
     ("rx_to_tx_ns", "rx to tx", "packets", Unit::Nanoseconds),
     ("gate_ns", "in the gate", "packets", Unit::Nanoseconds),
     ("batch_segments", "segments per poll", "polls", Unit::Count),
     ("link_rtt_ns", "link round trip", "batches", Unit::Nanoseconds),
     ("poll_ns", "poll", "busy polls", Unit::Nanoseconds),
+    ("stall_ns", "stalls", "late polls", Unit::Nanoseconds),
 ];
 /// The terminal shows only this many of them.
 const PRINTED: usize = 3;
@@ -21,11 +22,12 @@ const PRINTED: usize = 3;
 const INTRODUCTION: &str = "<h2>Inside the nodes</h2>\n<p>The nodes recorded these histograms during \
     the closed loop and the steps, before any kill. <b>Rx to tx</b> is the time from receiving a \
     packet to sending the response or forwarding the packet. <b>In the gate</b> is the wait for the \
-    backup's confirmation, and <b>segments per poll</b> is the batch size.</p>\n";
+    backup's confirmation, and <b>segments per poll</b> is the batch size. <b>Stalls</b> are the times \
+    in which a worker did not poll for at least 1 ms.</p>\n";
 
-/// The results of one node, each with the name of its run. There is at least one.
+/// The results of one node, each with its run. There is at least one.
 struct Node<'a> {
-    runs: Vec<(&'a str, &'a NodeResult)>,
+    runs: Vec<(&'a Run, &'a NodeResult)>,
 }
 
 impl Sweep {
@@ -65,8 +67,7 @@ impl Sweep {
     fn nodes(&self) -> Vec<Node<'_>> {
         let count = self.runs.first().map_or(0, |run| run.result.nodes.len());
         let mut nodes = Vec::from_iter((0..count).map(|index| {
-            let runs = self.runs.iter();
-            let runs = runs.filter_map(|run| Some((&*run.name, run.result.nodes.get(index)?)));
+            let runs = self.runs.iter().filter_map(|run| Some((run, run.result.nodes.get(index)?)));
             Node { runs: runs.collect() }
         }));
         nodes.sort_by_key(|node| !node.was_primary());
@@ -75,12 +76,13 @@ impl Sweep {
 }
 
 impl Node<'_> {
+    /// Returns the results of the closed loop and the steps.
     fn results(&self) -> impl Iterator<Item = &NodeResult> {
-        self.runs.iter().map(|(_, result)| *result)
+        self.runs.iter().filter(|(run, _)| !run.stage.is_rate()).map(|(_, result)| *result)
     }
 
     fn was_primary(&self) -> bool {
-        self.results().any(|result| result.role == "primary")
+        self.results().any(NodeResult::is_primary)
     }
 
     fn title(&self) -> String {
@@ -122,7 +124,7 @@ impl Node<'_> {
                 let Some(summary) = result.histograms.get(name) else { return String::new() };
                 [summary.p50, summary.p99].map(|value| unit.format(value as f64)).join(" / ")
             });
-            table.rows.push([(*run).to_owned()].into_iter().chain(cells).collect());
+            table.rows.push([run.name.clone()].into_iter().chain(cells).collect());
         }
         table.without_empty_columns()
     }

@@ -1,6 +1,6 @@
 //! The HTML report of a sweep.
 
-use super::{Run, Sweep, curves::Curves};
+use super::{Run, Sweep, Takeover, curves::Curves};
 use crate::report::{
     group::{self, Group},
     html,
@@ -10,6 +10,21 @@ use crate::report::{
     unit::Unit,
 };
 use crate::result::Mark;
+
+const RATES: &str = "<p class=\"hint\"><b>Packets</b> are those that the primary received from the clients \
+    and the backends. <b>Payload</b> counts both directions. <b>Per core-second</b> divides the work by \
+    the time that the primary's workers were busy, and therefore estimates the rate of one core.</p>\n";
+const STEPS: &str = "<p class=\"hint\">At a fixed rate, latency is measured from the time a request was due. \
+    A step is sustained if it achieves 98 % of its offered load. The other steps have hollow points, \
+    and their latency is mostly time in the generator's queue.</p>\n";
+const LOAD: &str = "<p class=\"hint\">Each cell shows how busy the part's busiest thread was, and its longest \
+    delay. A part limits a run if it was at least 85 % busy, or if it stalled for a tenth of the run. \
+    <b>Shared cores</b> means that no part was, but the generator's machine as a whole. <b>Other</b> \
+    means a backend, the network, too few connections, or a node that was not read.</p>\n";
+const FAILOVER: &str = "<h2>Failover</h2>\n<p class=\"hint\">The pause is the longest time that any \
+    connection waited for a response after the kill command started. It includes the detection timeout, \
+    and the client's retransmission timer if a request was lost. The timeline has a resolution of \
+    100 ms.</p>\n";
 
 impl Sweep {
     /// Renders the report.
@@ -21,59 +36,85 @@ impl Sweep {
         let target = results.first().and_then(|run| run.parameters["target"].as_str());
         let name = self.label.as_deref().or(target).unwrap_or_default();
         let mut page = html::begin(&format!("Load sweep: {name}"));
+
         let class = if self.has_failed() || self.interrupted { "warning" } else { "passed" };
         page += &elements(&format!("p class=\"{class}\""), "p", &self.verdict());
+        page += &elements("p class=\"warning\"", "p", &self.caveats());
+        page += &format!("<div class=\"lead\">{}</div>\n{RATES}", self.rates_table().to_html());
+        page += &format!("<ul class=\"hint\">\n{}</ul>\n", elements("li", "li", &self.setup()));
+
+        page += &format!("<h2>Latency under load on {}</h2>\n", escape(target.unwrap_or_default()));
         page += &format!("<ul>\n{}</ul>\n", elements("li", "li", &self.findings()));
-        page += &self.table().to_html();
-        page += &self.nodes_html()?;
-        if self.steps().next().is_some() {
-            page += "<h2>Throughput and latency</h2>\n<p>At a fixed rate, latency is measured from the time a request \
-                was due, so it includes the time spent waiting behind earlier requests.</p>\n";
-            page += &figure(&Curves::throughput(self))?;
-            page += &figure(&Curves::latency(self))?;
-        }
-        let measured = self.runs.iter().filter(|run| run.result.latency_ns.is_some());
-        let groups: Vec<_> = measured
-            .filter(|run| !run.stage.is_failover())
-            .map(|run| Group { label: run.name.clone(), runs: vec![&run.result] })
-            .collect();
-        if !groups.is_empty() {
-            page += "<h2>Latency distribution per step</h2>\n";
-            page +=
-                &figure(&Plot { title: "", groups: &groups, panels: vec![Panel::Percentiles] })?;
-        }
+        page += &self.latency_html()?;
         if let Some(run) = self.failover() {
-            page += &failover(run)?;
+            page += &self.failover_html(run)?;
         }
+        page += &format!("<h2>What limited each run</h2>\n{}{LOAD}", self.load_table().to_html());
+        page += &self.nodes_html()?;
+
         page += "<h2>Notes</h2>\n";
         page += &html::machines(&results);
         page += &elements("p", "p", &self.runs.iter().flat_map(Run::notes).collect::<Vec<_>>());
         Ok(html::finish(page, &group::groups(&results)))
     }
-}
 
-fn failover(run: &Run) -> anyhow::Result<String> {
-    let mut result = run.result.clone();
-    result.marks.extend(end_of_pause(run));
-    let groups = [Group { label: run.name.clone(), runs: vec![&result] }];
-    let mut panels = Panel::of(&groups);
-    panels.retain(|panel| *panel != Panel::Percentiles);
-    let text = "<h2>Failover</h2>\n<p>The pause is the longest time that any connection waited for a response after \
-        the kill command started. The timeline has a resolution of 100 ms.</p>\n";
-    if panels.is_empty() {
-        return Ok(String::new());
+    fn latency_html(&self) -> anyhow::Result<String> {
+        let mut html = String::new();
+        let has_steps = self.steps().next().is_some();
+        if has_steps {
+            html += &figure(&Curves::latency(self))?;
+        }
+        html += &self.steps_table().to_html();
+        html += STEPS;
+
+        let label = |run: &Run| match run.is_sustained() {
+            Some(false) => format!("{} (not sustained)", run.name),
+            _ => run.name.clone(),
+        };
+        let groups: Vec<_> = self
+            .target_runs()
+            .filter(|run| run.result.latency_ns.is_some() && !run.stage.is_failover())
+            .map(|run| Group { label: label(run), runs: vec![&run.result] })
+            .collect();
+        if !groups.is_empty() {
+            html +=
+                &figure(&Plot { title: "", groups: &groups, panels: vec![Panel::Percentiles] })?;
+        }
+        if has_steps {
+            html += &figure(&Curves::throughput(self))?;
+        }
+        Ok(html)
     }
-    Ok(text.to_owned() + &figure(&Plot { title: "", groups: &groups, panels })?)
+
+    fn failover_html(&self, run: &Run) -> anyhow::Result<String> {
+        let mut result = run.result.clone();
+        match pause_marks(run).filter(|_| !matches!(self.takeover, Takeover::Missing)) {
+            Some(marks) => result.marks = marks.into(),
+            None => result.marks.iter_mut().for_each(|mark| mark.label = "kill command".into()),
+        }
+
+        let groups = [Group { label: run.name.clone(), runs: vec![&result] }];
+        let mut panels = Panel::of(&groups);
+        panels.retain(|panel| *panel != Panel::Percentiles);
+        if panels.is_empty() {
+            return Ok(String::new());
+        }
+        Ok(FAILOVER.to_owned() + &figure(&Plot { title: "", groups: &groups, panels })?)
+    }
 }
 
-/// Returns a mark at the end of the timeline step with the longest stall after the kill.
-fn end_of_pause(run: &Run) -> Option<Mark> {
-    let pause = Unit::Nanoseconds.format(run.pause_us()? as f64 * 1e3);
-    let kill_us = run.result.marks.first()?.at_us;
-    let stalls =
-        run.result.timeline.iter().map(|step| (step.longest_stall_us, step.at_us + step.span_us));
-    let (_, at_us) = stalls.filter(|(_, end_us)| *end_us > kill_us).max()?;
-    Some(Mark { at_us, label: format!("end of the {pause} pause") })
+/// Returns marks at both ends of the pause, which ended in the timeline step with the longest stall after the kill.
+fn pause_marks(run: &Run) -> Option<[Mark; 2]> {
+    let (pause_us, kill_us) = (run.pause_us()?, run.result.marks.first()?.at_us);
+    let steps = run.result.timeline.iter().filter(|step| step.at_us + step.span_us > kill_us);
+    let last = steps.max_by_key(|step| step.longest_stall_us)?;
+    let start_us = (last.at_us + last.span_us / 2).saturating_sub(pause_us).max(kill_us);
+
+    let pause = Unit::Nanoseconds.format(pause_us as f64 * 1e3);
+    Some([
+        Mark { at_us: start_us, label: "start of the pause".into() },
+        Mark { at_us: start_us + pause_us, label: format!("end of the {pause} pause") },
+    ])
 }
 
 fn elements(open: &str, close: &str, texts: &[String]) -> String {

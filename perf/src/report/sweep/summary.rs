@@ -1,19 +1,41 @@
-//! The verdict, findings and table of a sweep, which the terminal and the HTML report share.
+//! The verdict and the findings of a sweep, which the terminal and the HTML report share.
 
-use super::{Run, Sweep};
-use crate::report::{table::Table, unit::Unit};
-
-/// A step is sustained if it achieves this fraction of its offered load.
-const SUSTAINED: f64 = 0.98;
+use super::{Run, Sweep, Takeover};
+use crate::report::unit::Unit;
 
 impl Sweep {
-    /// Returns the summary for the terminal.
+    /// Returns the summary for the terminal, which ends with the most important parts.
     pub fn text(&self) -> String {
-        // The notes of the other runs only repeat the overload that the table shows.
+        // The notes of the other runs only repeat the overload that the tables show.
         let failed = self.runs.iter().filter(|run| !run.result.failures.is_empty());
-        let lines =
-            [failed.flat_map(Run::notes).collect(), self.findings(), self.verdict()].concat();
-        format!("{}\n{}\n", self.table().to_text(), lines.join("\n"))
+        let notes = failed.flat_map(Run::notes).collect();
+        let lines = [notes, self.findings(), self.caveats(), self.verdict()].concat();
+
+        let tables = [self.load_table(), self.steps_table(), self.rates_table()];
+        let tables = tables.map(|table| table.to_text()).join("\n");
+        format!("{}\n\n{tables}\n{}\n", self.setup().join("\n"), lines.join("\n"))
+    }
+
+    /// Returns the warnings about figures that do not describe a replicating cluster at full speed.
+    pub(super) fn caveats(&self) -> Vec<String> {
+        let mut caveats = Vec::new();
+        let mut nodes = self.runs.iter().flat_map(|run| &run.result.nodes);
+        if nodes.any(|node| node.build.as_deref() == Some("debug")) {
+            caveats.push("WARNING: A node is a debug build, which is several times slower.".into());
+        }
+
+        let is_unprotected =
+            |run: &&Run| run.result.nodes.iter().any(|node| node.stayed_in_sync == Some(false));
+        let names: Vec<&str> =
+            self.runs.iter().filter(is_unprotected).map(|run| &*run.name).collect();
+        if !names.is_empty() {
+            caveats.push(format!(
+                "WARNING: No backup was in sync, or the roles changed, during: {}. On busy cores, \
+                 raise the detection timeout.",
+                names.join(", ")
+            ));
+        }
+        caveats
     }
 
     /// Returns the verdict, with one line per failure.
@@ -35,13 +57,13 @@ impl Sweep {
     }
 
     pub(super) fn findings(&self) -> Vec<String> {
-        let rate = |rate| Unit::PerSecond.format(rate);
+        let rate = |rate| format!("{} requests/s", Unit::Count.format(rate));
         let maximum = self.runs.first().map_or(0.0, |run| run.result.requests_per_second);
-        let sustained = self.steps().filter(|(offered, run)| {
-            run.failures.is_empty() && run.requests_per_second >= offered * SUSTAINED
-        });
+        let sustained = self
+            .steps()
+            .filter(|(_, run)| run.result.failures.is_empty() && run.is_sustained() == Some(true));
         let sustained = sustained.last().and_then(|(offered, run)| {
-            let p99 = Unit::Nanoseconds.format(run.latency_ns.as_ref()?.p99 as f64);
+            let p99 = Unit::Nanoseconds.format(run.result.latency_ns.as_ref()?.p99 as f64);
             Some(format!("{} with a p99 latency of {p99}", rate(offered)))
         });
         let lost: u64 = self.runs.iter().map(Run::lost).sum();
@@ -60,33 +82,23 @@ impl Sweep {
                 if self.has_kill { "the sweep ended early" } else { "--kill was not given" };
             return format!("not measured; the kill was skipped because {reason}");
         };
+        let change = match &self.takeover {
+            Takeover::Verified(change) => change,
+            Takeover::Unknown => "no --node has verified a change of the primary",
+            Takeover::Missing => {
+                return "not measured, because no new primary was found".to_owned();
+            }
+        };
         let Some(pause_us) = run.pause_us() else {
             return "not measured, because no connection survived".to_owned();
         };
+
         // The baseline shows whether the pause stands out from ordinary jitter.
         let before =
             run.result.timeline.iter().filter(|step| step.at_us + step.span_us <= kill.at_us);
         let time = |us: u64| Unit::Nanoseconds.format(us as f64 * 1e3);
-        match before.filter_map(|step| step.longest_stall_us).max() {
-            Some(us) => format!("{} (longest stall before the kill: {})", time(pause_us), time(us)),
-            None => time(pause_us),
-        }
-    }
-
-    pub(super) fn table(&self) -> Table {
-        let mut table =
-            Table::new(["run", "offered", "achieved", "p50", "p99", "p99.9", "max", "lost"]);
-        for run in &self.runs {
-            let cell =
-                |unit: Unit, value: Option<f64>| value.map_or("-".into(), |v| unit.format(v));
-            let rates = [run.stage.offered(), Some(run.result.requests_per_second)];
-            let latencies = run.result.latency_ns.as_ref().map(|l| [l.p50, l.p99, l.p99_9, l.max]);
-            let mut row = vec![run.name.clone()];
-            row.extend(rates.map(|rate| cell(Unit::PerSecond, rate)));
-            row.extend((0..4).map(|at| cell(Unit::Nanoseconds, latencies.map(|l| l[at] as f64))));
-            row.push(run.lost().to_string());
-            table.rows.push(row);
-        }
-        table
+        let baseline = before.filter_map(|step| step.longest_stall_us).max();
+        let baseline = baseline.map(|us| format!(" (longest stall before the kill: {})", time(us)));
+        format!("{}{}; {change}", time(pause_us), baseline.unwrap_or_default())
     }
 }

@@ -1,0 +1,199 @@
+//! Runs a job on one or more threads. They start measuring together, and their results are merged.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{Sender, channel};
+use std::thread;
+use std::time::Instant;
+
+use anyhow::{Context, anyhow};
+use dpdk::{Eal, ThreadRegistration};
+
+use super::driver::{self, Control, Outcome};
+use super::failover::Started;
+use super::job::{Job, Load};
+use super::meter::Meter;
+use super::progress::Progress;
+use super::recorder::{self, Recorded};
+use super::transport::Transport;
+use super::workload::{bulk::Bulk, crr::Crr, rpc::Rpc};
+use crate::backend::{Backend, kernel::Kernel};
+use crate::system::{CpuTimes, pin};
+
+/// The interval at which a thread that has finished checks whether the others have too.
+const LINGER_POLL_NS: u64 = 1_000_000;
+
+/// The merged results of all threads.
+#[derive(Debug)]
+pub struct Measured {
+    pub outcome: Outcome,
+    pub recorded: Recorded,
+    pub backend: String,
+    pub local_endpoints: String,
+    /// The fraction of the time in which this machine's cores were busy.
+    pub machine_busy: Option<f64>,
+}
+
+/// Runs `job`. `on_start` is called once all connections are open, and the measurement starts when it returns. It gets
+/// the cell in which a fault marks its start.
+///
+/// # Errors
+/// Fails if the host lacks a required resource.
+pub fn run(
+    backend: &mut Backend,
+    job: &Job,
+    interrupted: &AtomicBool,
+    on_start: impl FnOnce(Started),
+) -> anyhow::Result<Measured> {
+    let (target, args) = (job.common.target, &job.common.backend);
+    let team = |eal| Team {
+        job,
+        eal,
+        interrupted,
+        has_started: AtomicBool::new(false),
+        has_ended: AtomicBool::new(false),
+        mark: Started::default(),
+    };
+
+    match backend {
+        Backend::Kernel => {
+            let transports =
+                (0..args.threads).map(|_| Kernel::start(args, target, job.connections));
+            team(None).run(&mut transports.collect::<anyhow::Result<_>>()?, on_start)
+        }
+        Backend::Dpdk(device) => {
+            for generator in &mut device.generators {
+                generator.begin_run(target.port());
+            }
+            let mut measured = team(Some(&device.eal)).run(&mut device.generators, on_start)?;
+            measured.outcome.warnings.extend(device.take_warnings());
+            Ok(measured)
+        }
+    }
+}
+
+/// What the threads of a run share.
+struct Team<'a> {
+    job: &'a Job,
+    eal: Option<&'a Eal>,
+    interrupted: &'a AtomicBool,
+    has_started: AtomicBool,
+    has_ended: AtomicBool,
+    mark: Started,
+}
+
+/// One thread's link to its team. A thread reports a stage by dropping a sender, so even a panic cannot block the others.
+struct Member<'a> {
+    team: &'a Team<'a>,
+    /// Sends a message when the connections are open.
+    opening: Option<Sender<()>>,
+    running: Sender<()>,
+    has_mark: bool,
+}
+
+impl Team<'_> {
+    fn run<T: Transport + Send>(
+        &self,
+        transports: &mut Vec<T>,
+        on_start: impl FnOnce(Started),
+    ) -> anyhow::Result<Measured> {
+        let first = transports.first().context("the device was lost in an earlier run")?;
+        let (backend, local_endpoints) = (first.name().to_owned(), first.local_endpoints());
+        let ((opening, opened), (running, ended)) = (channel(), channel());
+
+        thread::scope(|scope| {
+            let mut threads = Vec::new();
+            for (index, transport) in (0..).zip(transports.drain(..)) {
+                let (opening, running) = (Some(opening.clone()), running.clone());
+                let member = Member { team: self, opening, running, has_mark: false };
+                threads.push(scope.spawn(move || member.run(index, transport)));
+            }
+            drop((opening, running));
+
+            if opened.iter().count() > 0 {
+                on_start(self.mark.clone());
+            }
+            let cpu_times = CpuTimes::read();
+            self.has_started.store(true, Ordering::Relaxed);
+            ended.iter().for_each(drop);
+            let machine_busy = cpu_times.and_then(CpuTimes::busy_since);
+            self.has_ended.store(true, Ordering::Relaxed);
+
+            let mut parts = Vec::new();
+            for thread in threads {
+                let (outcome, recorded, transport) =
+                    thread.join().map_err(|_| anyhow!("a workload thread panicked"))??;
+                parts.push((outcome, recorded));
+                transports.push(transport);
+            }
+            let (mut outcome, mut recorded) = parts.swap_remove(0);
+            for (other_outcome, other_recorded) in parts {
+                outcome.add(other_outcome);
+                recorded.merge(other_recorded);
+            }
+            Ok(Measured { outcome, recorded, backend, local_endpoints, machine_busy })
+        })
+    }
+}
+
+impl Member<'_> {
+    fn run<T: Transport>(
+        mut self,
+        index: u16,
+        transport: T,
+    ) -> anyhow::Result<(Outcome, Recorded, T)> {
+        let Team { job, eal, interrupted, has_ended, .. } = self.team;
+        let (output, backend) = (&job.common.output, &job.common.backend);
+
+        // The recorder starts before this thread is pinned, because it would inherit the core.
+        let (meter, samples) = Meter::new();
+        let progress = match output.quiet || backend.threads > 1 {
+            true => Progress::hidden(),
+            false => Progress::new(job.goal, job.connections),
+        };
+        let recorder = recorder::start(samples, progress, output.hlog.is_some());
+        if let Some(first) = backend.core {
+            pin(first + index)?;
+        }
+        // Without the registration, the thread only lacks a cache of frames.
+        let _registration = eal.map(ThreadRegistration::new);
+
+        let (plan, control) = (job.plan, &mut self);
+        let (outcome, mut transport) = match job.load.share(index, backend.threads) {
+            Load::Rpc(config, exchange) => {
+                let rpc = Rpc::new(config, exchange);
+                driver::run(transport, rpc, plan, meter, interrupted, control)
+            }
+            Load::Bulk { direction, streams, bytes } => {
+                let bulk = Bulk::new(direction, streams, bytes);
+                driver::run(transport, bulk, plan, meter, interrupted, control)
+            }
+            Load::Crr(config, exchange) => {
+                let crr = Crr::new(config, exchange);
+                driver::run(transport, crr, plan, meter, interrupted, control)
+            }
+        };
+
+        // The other threads may still need this one's queue, or its share of the backend.
+        drop((self.opening, self.running));
+        while !has_ended.load(Ordering::Relaxed) {
+            transport.poll(transport.now_ns() + LINGER_POLL_NS, &mut Vec::new())?;
+        }
+        let recorded = recorder.join().map_err(|_| anyhow!("the recorder thread panicked"))?;
+        Ok((outcome, recorded, transport))
+    }
+}
+
+impl Control for Member<'_> {
+    fn may_start(&mut self) -> bool {
+        if let Some(opening) = self.opening.take() {
+            let _team_has_gone = opening.send(());
+        }
+        self.team.has_started.load(Ordering::Relaxed)
+    }
+
+    fn next_mark(&mut self) -> Option<(Instant, String)> {
+        let mark = self.team.mark.get().filter(|_| !self.has_mark)?;
+        self.has_mark = true;
+        Some(mark.clone())
+    }
+}
