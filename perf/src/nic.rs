@@ -97,6 +97,7 @@ impl Nic {
         if is_tap {
             connect_tap(request, mac)?;
         }
+        ensure!(port.queues() > 0, "the device has no queues");
         let mut queues = port.take_queues().into_iter();
         let shares = (0..threads).map(|_| DpdkNic::new(&port, mac, queues.next(), pool)).collect();
         Ok(Nic { eal, port, shares, steering, pool, profile })

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use dpdk::{Eal, Mempool, Port};
-use worker::DpdkNic;
+use worker::{DpdkNic, Nic as _};
 
 use super::backoff::IdleBackoff;
 use super::sharing::Sharing;
@@ -60,7 +60,8 @@ impl Device {
         };
         let Nic { eal, port, shares, steering, pool, profile } = Nic::open(&request)?;
 
-        let mut sharings = Sharing::among(steering, port.queues()).into_iter();
+        let queues = shares.iter().filter(|share| share.has_queues()).count();
+        let mut sharings = Sharing::among(steering, queues).into_iter();
         let generator =
             |nic| plan.generator(nic, sharings.next(), IdleBackoff::new(profile.idle), name);
         let mut generators: Vec<Engine> = shares.into_iter().map(generator).collect();
