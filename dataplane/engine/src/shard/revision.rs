@@ -57,6 +57,8 @@ pub enum Correction {
     BusyGso,
     /// Each service leaves a share of the connection tables to the others.
     SharedTables,
+    /// A SYN is repeated early if the peer replies from an older connection with the same ports.
+    ReusedPorts,
 }
 
 impl Correction {
@@ -86,7 +88,8 @@ impl Correction {
             | Correction::SilentReceivers
             | Correction::QueuedHandshakes
             | Correction::BusyGso
-            | Correction::SharedTables => 3,
+            | Correction::SharedTables
+            | Correction::ReusedPorts => 3,
         };
         revision >= first
     }

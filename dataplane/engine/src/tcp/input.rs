@@ -2,6 +2,7 @@
 
 use crate::service::ServiceState;
 use crate::settings::ServiceKind;
+use crate::shard::Correction;
 use crate::tcp::stream::{Event, dispatch};
 use crate::tcp::tcb::{Tcb, TcbFlags};
 use crate::tcp::validate::{RejectReason, Validation, validate};
@@ -49,7 +50,11 @@ fn syn_sent(
 ) -> Verdict {
     let flags = segment.flags;
     if flags.ack() && (segment.ack.le(tcb.snd_una) || segment.ack.gt(tcb.snd_nxt)) {
-        return if flags.rst() { Verdict::Done } else { Verdict::Unmatched };
+        if flags.rst() {
+            return Verdict::Done;
+        }
+        hasten_syn(tcb, cx);
+        return Verdict::Unmatched;
     }
     if flags.rst() {
         if flags.ack() {
@@ -74,6 +79,16 @@ fn syn_sent(
         resend_syn(tcb, cx);
     }
     Verdict::Done
+}
+
+/// The peer still has an older connection with these ports, typically in TIME-WAIT after a forwarded client whose
+/// timestamps were ahead of ours. Our RST removes it (RFC 9293 3.5.1), so the first retransmission need not wait.
+#[cold]
+fn hasten_syn(tcb: &mut Tcb, cx: &Context<'_>) {
+    const DELAY_US: u64 = 2_000;
+    if tcb.rtt.backoff() == 0 && cx.shared.has(Correction::ReusedPorts) {
+        tcb.deadlines.retransmit = tcb.deadlines.retransmit.min(cx.now.plus_us(DELAY_US));
+    }
 }
 
 fn resend_syn(tcb: &mut Tcb, cx: &mut Context<'_>) {

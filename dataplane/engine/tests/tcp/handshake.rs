@@ -49,3 +49,16 @@ fn requested_stream_sends_the_pattern_and_closes() {
     assert_eq!(bytes, expected);
     assert!(replies.last().is_some_and(|reply| reply.flags.fin()));
 }
+
+#[test]
+fn syn_is_repeated_early_once_if_the_peer_has_an_older_connection() {
+    let mut peer = Peer::new(config(), DISCARD);
+    peer.connect_from_shard(DISCARD_INDEX);
+
+    for expected_syns in [1, 0] {
+        let replies = peer.send(ACK, 500, 70_000, &[]);
+        assert!(matches!(&replies[..], [reply] if reply.flags.rst()), "{replies:?}");
+        let syns = peer.wait(100_000).iter().filter(|reply| reply.flags.syn()).count();
+        assert_eq!(syns, expected_syns);
+    }
+}
