@@ -109,6 +109,7 @@ write_idle() {
     own) printf '[idle]\nstrategy = "spin"\n' ;;
     share) printf '%bspin_polls = 16\nsleep_us = 30\n' "$sleep" ;;
     doze) printf '%bspin_polls = 0\nsleep_us = 5\n' "$sleep" ;;
+    rest) printf '%bspin_polls = 2\nsleep_us = 100\n' "$sleep" ;;
     nap) printf '%bspin_polls = 0\nsleep_us = 1000\n' "$sleep" ;;
     esac >"$2"
 }

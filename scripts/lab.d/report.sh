@@ -50,15 +50,19 @@ start_over_kernel() {
 
 # The generator is also the backend, because a memif has only two ends. For the same reason, it cannot reach node b.
 start_over_memif() {
-    local cores
+    local cores primary=own backup=own generator=own
     cores=$(nproc)
-    # A poll loop spins if it has a core to itself. Otherwise, the generator shares the last core with the backup.
-    if [ "$cores" -lt 2 ]; then write_idle share "$LAB_DIR/a.profile.toml"; else write_idle own "$LAB_DIR/a.profile.toml"; fi
-    if [ "$cores" -lt 3 ]; then write_idle share "$LAB_DIR/b.profile.toml"; else write_idle own "$LAB_DIR/b.profile.toml"; fi
+    # A poll loop spins if it has a core to itself. A backup on the generator's core polls rarely, because each wake-up
+    # slows the generator down.
+    [ "$cores" -ge 3 ] || backup=rest generator=share
+    [ "$cores" -ge 2 ] || primary=share
+    write_idle $primary "$LAB_DIR/a.profile.toml"
+    write_idle $backup "$LAB_DIR/b.profile.toml"
+    write_idle $generator "$LAB_DIR/generator.profile.toml"
 
     LAB_EXTRA=$(print_services $GENERATOR_ADDRESS)$'\n'${LAB_EXTRA:-} LAB_DETECTION_MS=${LAB_DETECTION_MS:-200} lab start
     generator_options+=(
-        --profile memif --device "role=client,socket=$LAB_DIR/lan-a.memif" --profile-file "$LAB_DIR/b.profile.toml"
+        --profile memif --device "role=client,socket=$LAB_DIR/lan-a.memif" --profile-file "$LAB_DIR/generator.profile.toml"
         --core $((cores < 3 ? cores - 1 : 2)) --address "$GENERATOR_ADDRESS/24" --sources 10.77.0.110-10.77.0.140
         --echo-port "$ECHO_PORT" --discard-port "$DISCARD_PORT" --stream-port "$STREAM_PORT"
         --packets $((FORWARDED + ECHO_PORT))

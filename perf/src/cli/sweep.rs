@@ -32,7 +32,7 @@ pub struct SweepArgs {
     pub service: Vec<Service>,
     /// Also measure how many 64-byte packets this port of the target's address forwards
     ///
-    /// The port's pool must forward to the generator's own address. Requires --device, IPv4 and a single thread.
+    /// The port's pool must forward to the generator's own address. Requires --device and IPv4, and uses one thread.
     #[arg(long, value_name = "PORT", conflicts_with = "kernel",
           value_parser = clap::value_parser!(u16).range(1..))]
     pub packets: Option<u16>,
@@ -48,7 +48,7 @@ pub struct SweepArgs {
     /// Name of the sweep in the report and the results
     #[arg(long, value_name = "TEXT")]
     pub label: Option<String>,
-    /// Comma-separated request rates of the steps [default: 10, 25, 50, 75, 90 and 100 % of the maximum]
+    /// Comma-separated request rates of the steps, which run in ascending order [default: 10, 25, 50, 75, 90 and 100 % of the maximum]
     #[arg(long, value_name = "PER_SECOND", value_delimiter = ',', value_parser = rate)]
     pub rates: Vec<f64>,
     /// Duration of each run except the failover run

@@ -21,8 +21,8 @@ const DRAIN_NS: u64 = 2_000_000_000;
 const RESET_BATCH: u32 = 64;
 /// Maximum time to wait for the final packets to be sent.
 const FLUSH_NS: u64 = 1_000_000;
-/// Interval at which [`Control::may_start`] is called.
-const START_POLL_NS: u64 = 200_000;
+/// Interval at which [`Control::may_pass`] is called.
+const GATE_POLL_NS: u64 = 200_000;
 /// Upper bound of the stall histogram (one hour).
 const MAX_STALL_US: u64 = 3_600_000_000;
 /// Initial capacity of the notice buffer.
@@ -41,10 +41,19 @@ pub struct Plan {
     pub timeout_ns: u64,
 }
 
+/// A point at which the threads wait for each other, so that the target can be read in between.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Gate {
+    /// The connections are open, and the measurement is next.
+    Start,
+    /// The measurement has ended, and the liveness check is next.
+    End,
+}
+
 /// Connects a thread to the rest of its run.
 pub trait Control {
-    /// Returns whether the measurement may start. Called repeatedly once the connections are open.
-    fn may_start(&mut self) -> bool;
+    /// Returns whether the thread may pass a gate. Called repeatedly while the thread waits there.
+    fn may_pass(&mut self, gate: Gate) -> bool;
     /// Returns the time and label of an event that occurred since the last call, if any.
     fn next_mark(&mut self) -> Option<(Instant, String)>;
 }
@@ -142,10 +151,15 @@ struct Run<'a, T, W> {
 impl<T: Transport, W: Workload> Run<'_, T, W> {
     fn open_and_measure(&mut self) -> Result<(), StopReason> {
         self.open_all()?;
-        while !self.control.may_start() {
-            self.poll_once(self.context.now_ns + START_POLL_NS)?;
-        }
+        self.pass(Gate::Start)?;
         self.measure()
+    }
+
+    fn pass(&mut self, gate: Gate) -> Result<(), StopReason> {
+        while !self.control.may_pass(gate) {
+            self.poll_once(self.context.now_ns + GATE_POLL_NS)?;
+        }
+        Ok(())
     }
 
     fn open_all(&mut self) -> Result<(), StopReason> {
@@ -204,6 +218,8 @@ impl<T: Transport, W: Workload> Run<'_, T, W> {
         if !self.workload.verify() {
             return Ok(None);
         }
+        self.pass(Gate::End)?;
+
         self.context.last_received_ns = self.now();
         self.enter(Phase::Verifying);
         loop {

@@ -14,7 +14,7 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 use crate::backend::Backend;
 use crate::cli::load::{FailoverArgs, OutputArgs};
 use crate::cli::{Cli, Command, EXIT_FAILURE, EXIT_USAGE};
-use crate::load::driver::{Outcome, StopReason};
+use crate::load::driver::{Gate, Outcome, StopReason};
 use crate::load::failover::FaultCommand;
 use crate::load::job::Job;
 use crate::load::recorder::{self, Recorded};
@@ -66,7 +66,7 @@ fn execute(job: &Job, fault: Option<&mut FaultCommand>) -> anyhow::Result<ExitCo
     let mut backend = Backend::open(&job.common.backend, job.common.target, job.connections)?;
 
     let Finished { result, recorded, warnings, stop_reason } =
-        measure(&mut backend, job, fault, &interrupted, || ())?;
+        measure(&mut backend, job, fault, &interrupted, drop)?;
     output(&result, recorded, &warnings, &job.common.output)?;
     Ok(match stop_reason {
         Some(StopReason::TransportFailed(_)) => ExitCode::from(EXIT_USAGE),
@@ -83,19 +83,19 @@ pub(super) struct Finished {
     pub stop_reason: Option<StopReason>,
 }
 
-/// Runs a job. `on_start` is called just before the measurement starts.
+/// Runs a job. `at_gate` is called just before and just after the measurement.
 pub(super) fn measure(
     backend: &mut Backend,
     job: &Job,
-    fault: Option<&mut FaultCommand>,
+    mut fault: Option<&mut FaultCommand>,
     interrupted: &AtomicBool,
-    on_start: impl FnOnce(),
+    mut at_gate: impl FnMut(Gate),
 ) -> anyhow::Result<Finished> {
     let with_stalls = fault.is_some();
-    let measured = threads::run(backend, job, interrupted, |mark| {
-        on_start();
-        if let Some(fault) = fault {
-            fault.start(mark);
+    let measured = threads::run(backend, job, interrupted, |gate, mark| {
+        at_gate(gate);
+        if let Some(fault) = fault.as_mut().filter(|_| gate == Gate::Start) {
+            fault.start(mark.clone());
         }
     })?;
 

@@ -8,7 +8,7 @@ use std::time::Instant;
 use anyhow::{Context, anyhow};
 use dpdk::{Eal, ThreadRegistration};
 
-use super::driver::{self, Control, Outcome};
+use super::driver::{self, Control, Gate, Outcome};
 use super::failover::Started;
 use super::job::{Job, Load};
 use super::meter::Meter;
@@ -33,8 +33,8 @@ pub struct Measured {
     pub machine_busy: Option<f64>,
 }
 
-/// Runs `job`. `on_start` is called once all connections are open, and the measurement starts when it returns. It gets
-/// the cell in which a fault marks its start.
+/// Runs `job`. `at_gate` is called when all threads have reached a gate or have ended, and they continue when it returns.
+/// It also gets the cell in which a fault marks its start.
 ///
 /// # Errors
 /// Fails if the host lacks a required resource.
@@ -42,14 +42,14 @@ pub fn run(
     backend: &mut Backend,
     job: &Job,
     interrupted: &AtomicBool,
-    on_start: impl FnOnce(Started),
+    at_gate: impl FnMut(Gate, &Started),
 ) -> anyhow::Result<Measured> {
     let (target, args) = (job.common.target, &job.common.backend);
     let team = |eal| Team {
         job,
         eal,
         interrupted,
-        has_started: AtomicBool::new(false),
+        is_open: Default::default(),
         has_ended: AtomicBool::new(false),
         mark: Started::default(),
     };
@@ -58,13 +58,13 @@ pub fn run(
         Backend::Kernel => {
             let transports =
                 (0..args.threads).map(|_| Kernel::start(args, target, job.connections));
-            team(None).run(&mut transports.collect::<anyhow::Result<_>>()?, on_start)
+            team(None).run(&mut transports.collect::<anyhow::Result<_>>()?, at_gate)
         }
         Backend::Dpdk(device) => {
             for generator in &mut device.generators {
                 generator.begin_run(target.port());
             }
-            let mut measured = team(Some(&device.eal)).run(&mut device.generators, on_start)?;
+            let mut measured = team(Some(&device.eal)).run(&mut device.generators, at_gate)?;
             measured.outcome.warnings.extend(device.take_warnings());
             Ok(measured)
         }
@@ -76,7 +76,8 @@ struct Team<'a> {
     job: &'a Job,
     eal: Option<&'a Eal>,
     interrupted: &'a AtomicBool,
-    has_started: AtomicBool,
+    /// The state of each [`Gate`].
+    is_open: [AtomicBool; 2],
     has_ended: AtomicBool,
     mark: Started,
 }
@@ -84,8 +85,8 @@ struct Team<'a> {
 /// One thread's link to its team. A thread reports a stage by dropping a sender, so even a panic cannot block the others.
 struct Member<'a> {
     team: &'a Team<'a>,
-    /// Sends a message when the connections are open.
-    opening: Option<Sender<()>>,
+    /// For each [`Gate`], a sender that reports the thread's arrival.
+    arrivals: [Option<Sender<()>>; 2],
     running: Sender<()>,
     has_mark: bool,
 }
@@ -94,28 +95,35 @@ impl Team<'_> {
     fn run<T: Transport + Send>(
         &self,
         transports: &mut Vec<T>,
-        on_start: impl FnOnce(Started),
+        mut at_gate: impl FnMut(Gate, &Started),
     ) -> anyhow::Result<Measured> {
         let first = transports.first().context("the device was lost in an earlier run")?;
         let (backend, local_endpoints) = (first.name().to_owned(), first.local_endpoints());
-        let ((opening, opened), (running, ended)) = (channel(), channel());
+        let [(starting, started), (ending, measured), (running, ended)] =
+            [(); 3].map(|()| channel());
 
         thread::scope(|scope| {
             let mut threads = Vec::new();
             for (index, transport) in (0..).zip(transports.drain(..)) {
-                let (opening, running) = (Some(opening.clone()), running.clone());
-                let member = Member { team: self, opening, running, has_mark: false };
+                let arrivals = [Some(starting.clone()), Some(ending.clone())];
+                let member =
+                    Member { team: self, arrivals, running: running.clone(), has_mark: false };
                 threads.push(scope.spawn(move || member.run(index, transport)));
             }
-            drop((opening, running));
+            drop((starting, ending, running));
 
-            if opened.iter().count() > 0 {
-                on_start(self.mark.clone());
+            if started.iter().count() > 0 {
+                at_gate(Gate::Start, &self.mark);
             }
             let cpu_times = CpuTimes::read();
-            self.has_started.store(true, Ordering::Relaxed);
-            ended.iter().for_each(drop);
+            self.is_open[Gate::Start as usize].store(true, Ordering::Relaxed);
+
+            measured.iter().for_each(drop);
             let machine_busy = cpu_times.and_then(CpuTimes::busy_since);
+            at_gate(Gate::End, &self.mark);
+            self.is_open[Gate::End as usize].store(true, Ordering::Relaxed);
+
+            ended.iter().for_each(drop);
             self.has_ended.store(true, Ordering::Relaxed);
 
             let mut parts = Vec::new();
@@ -174,7 +182,7 @@ impl Member<'_> {
         };
 
         // The other threads may still need this one's queue, or its share of the backend.
-        drop((self.opening, self.running));
+        drop((self.arrivals, self.running));
         while !has_ended.load(Ordering::Relaxed) {
             transport.poll(transport.now_ns() + LINGER_POLL_NS, &mut Vec::new())?;
         }
@@ -184,11 +192,11 @@ impl Member<'_> {
 }
 
 impl Control for Member<'_> {
-    fn may_start(&mut self) -> bool {
-        if let Some(opening) = self.opening.take() {
-            let _team_has_gone = opening.send(());
+    fn may_pass(&mut self, gate: Gate) -> bool {
+        if let Some(arrival) = self.arrivals[gate as usize].take() {
+            let _team_has_gone = arrival.send(());
         }
-        self.team.has_started.load(Ordering::Relaxed)
+        self.team.is_open[gate as usize].load(Ordering::Relaxed)
     }
 
     fn next_mark(&mut self) -> Option<(Instant, String)> {

@@ -89,6 +89,7 @@ impl<N: Nic, S: ControlPlane> Worker<N, S> {
             if self.io.counters.forwarded - forwarded < (bursts * BURST) as u64 {
                 break;
             }
+            self.deliver_control_frames(now_us);
             self.receive_burst(now_us, frames);
         }
         has_received

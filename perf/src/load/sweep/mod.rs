@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::ensure;
 
-use self::nodes::{Nodes, Reading};
+use self::nodes::{Nodes, Readings};
 use self::packets::Packets;
 use super::driver::StopReason;
 use super::failover::FaultCommand;
@@ -148,10 +148,14 @@ impl Runner<'_> {
     ) -> anyhow::Result<f64> {
         eprintln!("holdfast-perf: measuring: {name}");
         let job = jobs::job(self.args, stage, name, port)?;
-        let mut before = None;
-        let on_start = || before = (!stage.is_failover()).then(|| self.nodes.read());
+        let mut readings = Readings::default();
+        let at_gate = |gate| {
+            if !stage.is_failover() {
+                readings.take(gate, &self.nodes);
+            }
+        };
         let Finished { mut result, warnings, stop_reason, .. } =
-            measure(&mut self.backend, &job, fault, self.interrupted, on_start)?;
+            measure(&mut self.backend, &job, fault, self.interrupted, at_gate)?;
 
         match stop_reason {
             // A run that timed out skips the liveness check, and none of its connections responded.
@@ -163,7 +167,7 @@ impl Runner<'_> {
         }
 
         let achieved = result.requests_per_second;
-        self.add(Run { stage, name: name.to_owned(), result, warnings }, before);
+        self.add(Run { stage, name: name.to_owned(), result, warnings }, readings);
         Ok(achieved)
     }
 
@@ -171,29 +175,26 @@ impl Runner<'_> {
         let name = "forwarded 64 B packets";
         eprintln!("holdfast-perf: measuring: {name}");
         let label = jobs::label(self.args, name);
-        let mut before = None;
-        let on_start = || before = Some(self.nodes.read());
+        let mut readings = Readings::default();
+        let at_gate = |gate| readings.take(gate, &self.nodes);
         let result =
-            packets.measure(&mut self.backend, self.args, label, self.interrupted, on_start)?;
+            packets.measure(&mut self.backend, self.args, label, self.interrupted, at_gate)?;
 
         let stage = Stage::Rate(Workload::Packets);
-        self.add(Run { stage, name: name.to_owned(), result, warnings: Vec::new() }, before);
+        self.add(Run { stage, name: name.to_owned(), result, warnings: Vec::new() }, readings);
         Ok(())
     }
 
-    /// Completes a run with what the nodes have recorded since `before`.
-    fn add(&mut self, mut run: Run, before: Option<anyhow::Result<Vec<Reading>>>) {
-        let since = |before: Vec<Reading>| -> anyhow::Result<Vec<_>> {
-            self.nodes.read()?.iter().zip(&before).map(|(now, before)| now.since(before)).collect()
-        };
-        match before.map(|before| before.and_then(since)) {
-            Some(Ok(nodes)) => run.result.nodes = nodes,
+    /// Completes a run with what the nodes have recorded meanwhile.
+    fn add(&mut self, mut run: Run, readings: Readings) {
+        match readings.results() {
+            Ok(nodes) => run.result.nodes = nodes,
             // An interrupt from a terminal also ends the command.
-            Some(Err(error)) if !self.is_interrupted() => {
+            Err(_) if self.is_interrupted() => {}
+            Err(error) => {
                 let text = format!("cannot read a node's histograms: {error:#}");
                 self.sweep.error.get_or_insert(text);
             }
-            _ => {}
         }
 
         let is_limited = run.is_sustained() != Some(true) && run.result.generator.is_some();

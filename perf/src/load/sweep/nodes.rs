@@ -12,6 +12,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde::{Deserialize, de::DeserializeOwned};
 
 use super::status::Status;
+use crate::load::driver::Gate;
 use crate::result::{LatencySummary, NodeResult};
 
 const SYNC_POLL: Duration = Duration::from_millis(200);
@@ -21,8 +22,12 @@ pub struct Nodes<'a> {
     timeout: Duration,
 }
 
+/// The readings of all nodes before and after a measurement.
+#[derive(Default)]
+pub struct Readings([Option<anyhow::Result<Vec<Reading>>>; 2]);
+
 /// The state of one node at one time.
-pub struct Reading {
+struct Reading {
     status: Status,
     latency: Latency,
 }
@@ -79,7 +84,7 @@ impl<'a> Nodes<'a> {
     }
 
     /// Reads all nodes at the same time, because a download continues meanwhile.
-    pub fn read(&self) -> anyhow::Result<Vec<Reading>> {
+    fn read(&self) -> anyhow::Result<Vec<Reading>> {
         let (latencies, statuses) = thread::scope(|scope| {
             let latencies = scope.spawn(|| self.query_all("status --latency --json"));
             let statuses = self.statuses();
@@ -121,9 +126,21 @@ impl<'a> Nodes<'a> {
     }
 }
 
+impl Readings {
+    pub fn take(&mut self, gate: Gate, nodes: &Nodes<'_>) {
+        self.0[gate as usize] = Some(nodes.read());
+    }
+
+    /// Returns what each node has recorded, or nothing if the measurement never started.
+    pub fn results(self) -> anyhow::Result<Vec<NodeResult>> {
+        let [Some(before), Some(after)] = self.0 else { return Ok(Vec::new()) };
+        before?.iter().zip(after?).map(|(before, after)| after.since(before)).collect()
+    }
+}
+
 impl Reading {
     /// Returns what the node has recorded since an earlier reading.
-    pub fn since(&self, earlier: &Reading) -> anyhow::Result<NodeResult> {
+    fn since(&self, earlier: &Reading) -> anyhow::Result<NodeResult> {
         let Reading { status, latency } = self;
 
         // After a reset or a restart, the whole reading is new.

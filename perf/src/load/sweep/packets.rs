@@ -12,7 +12,7 @@ use serde_json::json;
 use crate::backend::Backend;
 use crate::bare::{DATA, Hosts, PORTS};
 use crate::cli::sweep::SweepArgs;
-use crate::load::driver::unix_us;
+use crate::load::driver::{Gate, unix_us};
 use crate::result::{Connections, GeneratorLoad, RunResult};
 use crate::system::{CpuTimes, pin};
 
@@ -39,7 +39,10 @@ impl Packets {
         let (IpAddr::V4(vip), Some(IpAddr::V4(client))) = (args.target.ip(), own) else {
             bail!("invalid --packets: requires IPv4");
         };
-        ensure!(args.backend.threads == 1, "invalid --packets: requires a single thread");
+        // Only the first thread's queue is polled, and a memif has no other.
+        let has_one_queue = args.backend.threads == 1
+            || args.backend.profile.as_deref().is_some_and(|name| name.ends_with("memif"));
+        ensure!(has_one_queue, "invalid --packets: requires a single thread, or the profile memif");
         ensure!(
             args.connections <= PORTS,
             "invalid --packets: requires at most {PORTS} connections"
@@ -47,14 +50,14 @@ impl Packets {
         Ok(Some(Packets { service: SocketAddrV4::new(vip, port), client }))
     }
 
-    /// `on_start` is called just before the measurement starts.
+    /// `at_gate` is called just before and just after the measurement.
     pub fn measure(
         self,
         backend: &mut Backend,
         args: &SweepArgs,
         label: String,
         interrupted: &AtomicBool,
-        on_start: impl FnOnce() + Send,
+        mut at_gate: impl FnMut(Gate) + Send,
     ) -> anyhow::Result<RunResult> {
         let Backend::Dpdk(device) = backend else { bail!("invalid --packets: requires --device") };
         let (eal, nic, pool) = device.bare().context("the device was lost in an earlier run")?;
@@ -62,12 +65,13 @@ impl Packets {
             let _registration = ThreadRegistration::new(eal);
             let mut hosts = Hosts::new(nic, pool, self.service, self.client)?;
             hosts.open(args.connections)?;
-            on_start();
+            at_gate(Gate::Start);
             args.backend.core.map(pin).transpose()?;
 
             let (started_unix_us, cpu_times) = (unix_us(), CpuTimes::read());
             let totals = flood(&mut hosts, args.duration, interrupted);
             let machine_busy = cpu_times.and_then(CpuTimes::busy_since);
+            at_gate(Gate::End);
             hosts.reset()?;
             Ok((started_unix_us, totals, machine_busy))
         };

@@ -214,7 +214,7 @@ fn idle_connections_are_checked_for_liveness() {
 struct MarkOnce(Option<String>);
 
 impl Control for MarkOnce {
-    fn may_start(&mut self) -> bool {
+    fn may_pass(&mut self, _: driver::Gate) -> bool {
         true
     }
 

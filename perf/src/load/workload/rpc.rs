@@ -7,8 +7,11 @@ use crate::load::meter::Meter;
 use crate::load::schedule::Schedule;
 use crate::load::transport::{Events, Stream};
 
-/// Maximum number of initial or scheduled requests to send before polling the transport again.
+/// Maximum number of scheduled requests to send before polling the transport again.
 const BATCH_SIZE: u32 = 64;
+/// Maximum number of connections that start a closed loop in one batch. Each poll also serves those that have started,
+/// so with small batches, thousands of connections would take seconds to reach their full load.
+const START_BATCH_SIZE: u32 = 1024;
 /// Maximum number of concurrent liveness checks.
 const MAX_LIVENESS_CHECKS: u64 = 1024;
 /// Maximum number of connections to check for stalls per call to `inspect`.
@@ -279,7 +282,7 @@ impl Rpc {
     }
 
     fn start_batch<T: Transport>(&mut self, context: &mut Context<T>, from: Index) -> u64 {
-        let end = from.saturating_add(BATCH_SIZE).min(self.config.connections);
+        let end = from.saturating_add(START_BATCH_SIZE).min(self.config.connections);
         self.stage = Stage::Starting(end);
         for index in from..end {
             if context.is_open(index) {

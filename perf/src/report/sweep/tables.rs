@@ -109,7 +109,9 @@ fn packet_rate(result: &RunResult) -> Option<f64> {
 
 /// Returns the number of cores that the primary kept busy. That is unknown if the kernel did part of its work.
 fn primary_cores(result: &RunResult) -> Option<f64> {
-    let busy_ns: u64 = primaries(result).flat_map(|node| &node.busy_ns).sum();
+    // The nodes are read slightly before and after the run.
+    let within_run = |busy_ns: &u64| (result.duration_us * 1000).min(*busy_ns);
+    let busy_ns: u64 = primaries(result).flat_map(|node| &node.busy_ns).map(within_run).sum();
     let is_known = busy_ns > 0 && primaries(result).all(|node| node.untimed_packets == 0);
     is_known.then(|| busy_ns as f64 / 1e3 / result.duration_us.max(1) as f64)
 }
