@@ -101,8 +101,9 @@ hold_back() {
     done
 }
 
-# write_idle own|share|doze|nap FILE: keys of a profile, for one with a core of its own, for one who shares it,
-# for one who shares it and waits for a single packet, and for one who has next to nothing to do.
+# write_idle own|share|doze|rest|nap FILE: keys of a profile, for one with a core of its own, for one who shares it,
+# for one who shares it and waits for a single packet, for one who leaves most of it to another program, and for one who
+# has next to nothing to do.
 write_idle() {
     local sleep='[idle]\nstrategy = "sleep"\nyield_polls = 0\n'
     case $1 in
