@@ -54,6 +54,8 @@ pub enum Gate {
 pub trait Control {
     /// Returns whether the thread may pass a gate. Called repeatedly while the thread waits there.
     fn may_pass(&mut self, gate: Gate) -> bool;
+    /// Called when the measurement has started.
+    fn on_measurement_start(&mut self) {}
     /// Returns the time and label of an event that occurred since the last call, if any.
     fn next_mark(&mut self) -> Option<(Instant, String)>;
 }
@@ -182,6 +184,7 @@ impl<T: Transport, W: Workload> Run<'_, T, W> {
         self.context.meter.enter(Phase::Measuring, 0, 0, self.context.counts.open);
         self.next_step_ns = now_ns + STEP_NS;
         (self.idle_ns, self.late_ns) = (0, 0);
+        self.control.on_measurement_start();
         self.workload.begin(&mut self.context);
         let end_ns = self.plan.duration_ns.map_or(u64::MAX, |ns| now_ns.saturating_add(ns));
         loop {

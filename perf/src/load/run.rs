@@ -87,17 +87,12 @@ pub(super) struct Finished {
 pub(super) fn measure(
     backend: &mut Backend,
     job: &Job,
-    mut fault: Option<&mut FaultCommand>,
+    fault: Option<&mut FaultCommand>,
     interrupted: &AtomicBool,
-    mut at_gate: impl FnMut(Gate),
+    at_gate: impl FnMut(Gate),
 ) -> anyhow::Result<Finished> {
     let with_stalls = fault.is_some();
-    let measured = threads::run(backend, job, interrupted, |gate, mark| {
-        at_gate(gate);
-        if let Some(fault) = fault.as_mut().filter(|_| gate == Gate::Start) {
-            fault.start(mark.clone());
-        }
-    })?;
+    let measured = threads::run(backend, job, fault, interrupted, at_gate)?;
 
     let result = result(job, &measured, with_stalls)?;
     let Measured { outcome, recorded, local_endpoints, .. } = measured;

@@ -9,7 +9,7 @@ use anyhow::{Context, anyhow};
 use dpdk::{Eal, ThreadRegistration};
 
 use super::driver::{self, Control, Gate, Outcome};
-use super::failover::Started;
+use super::failover::{FaultCommand, Started};
 use super::job::{Job, Load};
 use super::meter::Meter;
 use super::progress::Progress;
@@ -34,15 +34,15 @@ pub struct Measured {
 }
 
 /// Runs `job`. `at_gate` is called when all threads have reached a gate or have ended, and they continue when it returns.
-/// It also gets the cell in which a fault marks its start.
 ///
 /// # Errors
 /// Fails if the host lacks a required resource.
 pub fn run(
     backend: &mut Backend,
     job: &Job,
+    fault: Option<&mut FaultCommand>,
     interrupted: &AtomicBool,
-    at_gate: impl FnMut(Gate, &Started),
+    at_gate: impl FnMut(Gate),
 ) -> anyhow::Result<Measured> {
     let (target, args) = (job.common.target, &job.common.backend);
     let team = |eal| Team {
@@ -58,13 +58,14 @@ pub fn run(
         Backend::Kernel => {
             let transports =
                 (0..args.threads).map(|_| Kernel::start(args, target, job.connections));
-            team(None).run(&mut transports.collect::<anyhow::Result<_>>()?, at_gate)
+            team(None).run(&mut transports.collect::<anyhow::Result<_>>()?, fault, at_gate)
         }
         Backend::Dpdk(device) => {
             for generator in &mut device.generators {
                 generator.begin_run(target.port());
             }
-            let mut measured = team(Some(&device.eal)).run(&mut device.generators, at_gate)?;
+            let mut measured =
+                team(Some(&device.eal)).run(&mut device.generators, fault, at_gate)?;
             measured.outcome.warnings.extend(device.take_warnings());
             Ok(measured)
         }
@@ -87,6 +88,8 @@ struct Member<'a> {
     team: &'a Team<'a>,
     /// For each [`Gate`], a sender that reports the thread's arrival.
     arrivals: [Option<Sender<()>>; 2],
+    /// Sends a message when the measurement has started.
+    starting: Option<Sender<()>>,
     running: Sender<()>,
     has_mark: bool,
 }
@@ -95,32 +98,43 @@ impl Team<'_> {
     fn run<T: Transport + Send>(
         &self,
         transports: &mut Vec<T>,
-        mut at_gate: impl FnMut(Gate, &Started),
+        fault: Option<&mut FaultCommand>,
+        mut at_gate: impl FnMut(Gate),
     ) -> anyhow::Result<Measured> {
         let first = transports.first().context("the device was lost in an earlier run")?;
         let (backend, local_endpoints) = (first.name().to_owned(), first.local_endpoints());
-        let [(starting, started), (ending, measured), (running, ended)] =
-            [(); 3].map(|()| channel());
+        let [(opening, opened), (starting, started), (measuring, measured), (running, ended)] =
+            [(); 4].map(|()| channel());
 
         thread::scope(|scope| {
             let mut threads = Vec::new();
             for (index, transport) in (0..).zip(transports.drain(..)) {
-                let arrivals = [Some(starting.clone()), Some(ending.clone())];
-                let member =
-                    Member { team: self, arrivals, running: running.clone(), has_mark: false };
+                let member = Member {
+                    team: self,
+                    arrivals: [Some(opening.clone()), Some(measuring.clone())],
+                    starting: Some(starting.clone()),
+                    running: running.clone(),
+                    has_mark: false,
+                };
                 threads.push(scope.spawn(move || member.run(index, transport)));
             }
-            drop((starting, ending, running));
+            drop((opening, starting, measuring, running));
 
-            if started.iter().count() > 0 {
-                at_gate(Gate::Start, &self.mark);
+            if opened.iter().count() > 0 {
+                at_gate(Gate::Start);
             }
             let cpu_times = CpuTimes::read();
             self.is_open[Gate::Start as usize].store(true, Ordering::Relaxed);
 
+            if started.iter().count() > 0
+                && let Some(fault) = fault
+            {
+                fault.start(self.mark.clone());
+            }
+
             measured.iter().for_each(drop);
             let machine_busy = cpu_times.and_then(CpuTimes::busy_since);
-            at_gate(Gate::End, &self.mark);
+            at_gate(Gate::End);
             self.is_open[Gate::End as usize].store(true, Ordering::Relaxed);
 
             ended.iter().for_each(drop);
@@ -182,7 +196,7 @@ impl Member<'_> {
         };
 
         // The other threads may still need this one's queue, or its share of the backend.
-        drop((self.arrivals, self.running));
+        drop((self.arrivals, self.starting, self.running));
         while !has_ended.load(Ordering::Relaxed) {
             transport.poll(transport.now_ns() + LINGER_POLL_NS, &mut Vec::new())?;
         }
@@ -197,6 +211,12 @@ impl Control for Member<'_> {
             let _team_has_gone = arrival.send(());
         }
         self.team.is_open[gate as usize].load(Ordering::Relaxed)
+    }
+
+    fn on_measurement_start(&mut self) {
+        if let Some(starting) = self.starting.take() {
+            let _team_has_gone = starting.send(());
+        }
     }
 
     fn next_mark(&mut self) -> Option<(Instant, String)> {
