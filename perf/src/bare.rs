@@ -228,7 +228,7 @@ impl<'a> Hosts<'a> {
         let (flags, data) = if segment.len_seq() == 0 {
             return;
         } else if segment.flow.remote != self.service_endpoint() {
-            // Nobody waits for the echo of a flooded packet.
+            // Flooded packets are only counted, so they get no reply.
             if !self.is_cycling && !segment.payload.is_empty() {
                 return;
             }
