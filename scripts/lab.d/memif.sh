@@ -26,7 +26,6 @@ pair_over_memif() {
     # If node a probed its LAN just before the wire was there, it has switched over.
     until_true 10 "node a to be the primary (see $LAB_DIR/*.log)" return_to_a
     kill_node wire
-    rm -rf /var/run/dpdk/holdfast-perf-wire
 }
 
 return_to_a() { [ "$(command_primary 2>/dev/null)" = a ] || (command_switchover a) >/dev/null 2>&1; }

@@ -65,7 +65,7 @@ start_over_memif() {
         --profile memif --device "role=client,socket=$LAB_DIR/lan-a.memif" --profile-file "$LAB_DIR/generator.profile.toml"
         --core $((cores < 3 ? cores - 1 : 2)) --address "$GENERATOR_ADDRESS/24" --sources 10.77.0.110-10.77.0.140
         --echo-port "$ECHO_PORT" --discard-port "$DISCARD_PORT" --stream-port "$STREAM_PORT"
-        --packets $((FORWARDED + ECHO_PORT))
+        --packets $((FORWARDED + ECHO_PORT)) --file-prefix holdfast-lab-generator
         --note "The generator is also the backend. There is no failover, because a memif connects it only to node a."
     )
 }
