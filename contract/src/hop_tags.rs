@@ -1,10 +1,13 @@
 //! In host mode, the host routes a node's packets by their IP destination. For a packet that needs another
-//! next hop, the node puts one of these tags into the frame's source MAC address.
+//! next hop or other rules, the node puts one of these tags into the frame's source MAC address.
 
 use std::net::IpAddr;
 
 /// Marks a packet that has arrived after a switchover, and is passed on to the new primary.
 pub const LATE: [u8; 6] = *b"\x06late\0";
+
+/// Marks a probe in the name of a transparent backend, for a connection that the host should route itself.
+pub const UNMATCHED: [u8; 6] = *b"\x06route";
 
 /// Returns the tag of the packets for a backend with direct server return.
 #[must_use]
@@ -30,7 +33,7 @@ mod tests {
 
     #[test]
     fn backends_in_similar_networks_have_different_tags() {
-        let mut tags = BTreeSet::from([LATE]);
+        let mut tags = BTreeSet::from([LATE, UNMATCHED]);
         for (network, host) in (0..4096).map(|number| (number / 64, number % 64)) {
             for address in [format!("10.0.{network}.{host}"), format!("fd00:0:0:{network}::{host}")]
             {

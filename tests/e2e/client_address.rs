@@ -352,6 +352,55 @@ fn host_routes_other_connections_to_a_transparent_backend_and_repairs_its_device
 }
 
 #[test]
+#[ignore = "takes 20 s"]
+fn routed_downloads_resume_after_the_host_has_forgotten_them() {
+    const NAT: &str = "table inet site {
+        chain in { type nat hook prerouting priority dstnat; tcp dport 7000 dnat ip to 10.77.0.20:9000; }
+        chain out { type nat hook postrouting priority srcnat; iifname != \"monitor\" oifname \"monitor\" masquerade; }
+    }";
+
+    for edit in ["", NO_FAST_PATH] {
+        let site = Site::new(up(&[]).set("LAB_EDIT", edit))
+            .follow_guide(RETURN_ROUTE)
+            .serving(&transparent());
+        let lab = &site.lab;
+        add_host(lab, "monitor", "a", 8);
+        lab.write("reloaded", &format!("flush ruleset\n{NAT}\n"));
+        lab.sh_on("a", "ip route add default via 10.8.0.50 metric 999; ip route add ::/0 via fd08::50 metric 9999");
+        let reload = || {
+            lab.sh_on("a", "nft -f reloaded");
+            wait_for("the node's table", 20, || {
+                lab.sh_on("a", "nft list table inet holdfast || true").contains("\"monitor\"")
+            });
+        };
+        reload();
+
+        let connections = [
+            site.connect("monitor", "10.77.0.20", TRANSPARENT_PORT, "10.8.0.50"),
+            site.connect("monitor", "fd77::20", TRANSPARENT_PORT, "fd08::50"),
+            site.connect("monitor", "10.8.0.1", 7000, "10.8.0.50"),
+        ];
+        reload();
+        download(&connections);
+
+        // After a failover, conntrack does not know the connections either.
+        lab.sh_on("a", "conntrack -F; conntrack -F -f ipv6");
+        reload();
+        download(&connections[..2]);
+    }
+}
+
+/// Lets only the backend send.
+fn download(connections: &[Connection]) {
+    for connection in connections {
+        (&connection.backend).write_all(&[7; 10_000]).unwrap();
+        let mut received = [0; 10_000];
+        (&connection.client).read_exact(&mut received).unwrap();
+        assert_eq!(received, [7; 10_000]);
+    }
+}
+
+#[test]
 #[ignore = "takes 15 s"]
 fn probes_report_a_backup_that_would_drop_the_replies() {
     let site = Site::new(up(&[])).follow_guide(RETURN_ROUTE).serving(&transparent());

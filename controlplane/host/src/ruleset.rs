@@ -84,6 +84,7 @@ pub fn build(
         rules.pass_backend_guards(&backends);
     }
     if allows(Feature::ForeignConnections) && !backends.is_empty() {
+        rules.keep_probe_sources(plans, &backends);
         detours.insert_str(0, &foreign::chains(plans, topology, &backends));
     }
 
@@ -167,6 +168,18 @@ impl Rules {
         }
         for to_backend in endpoints(backends, DESTINATION) {
             self.passes += &format!("tcp flags rst {to_backend} {}\n", set_pass());
+        }
+    }
+
+    /// After a failover, conntrack first sees a [foreign] connection in the node's probe. The host must not masquerade
+    /// it as if the backend had opened it. The node's other packets with such a source are untracked.
+    fn keep_probe_sources(&mut self, plans: &[Plan], backends: &BTreeSet<Detour>) {
+        for (plan, ip) in plans.iter().flat_map(|plan| [(plan, "ip"), (plan, "ip6")]) {
+            let of_version = backends.iter().filter(|backend| family(&backend.address()) == ip);
+            for from_backend in endpoints(&of_version.copied().collect(), SOURCE) {
+                self.sources +=
+                    &format!("iifname {} {from_backend} snat {ip} to {ip} saddr\n", plan.device);
+            }
         }
     }
 

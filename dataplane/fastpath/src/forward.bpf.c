@@ -116,6 +116,8 @@ const volatile __u32 device_max_frame = 0;
 const volatile __u8 device_mac[ETH_ALEN] = {};
 // The source MAC address of the packets that the node passes on after a switchover.
 const volatile __u64 late_tag = 0;
+// The source MAC address of the node's probes for connections that the host should route itself.
+const volatile __u64 unmatched_tag = 0;
 const volatile __u32 admitted_len = 0;
 // The sequence and acknowledgment numbers of the node's path probes, or 0 if it sends none.
 const volatile __u64 probe_tag = 0;
@@ -452,7 +454,7 @@ static __always_inline void revoke_transparent(const struct packet *packet, __u6
 }
 
 // Returns whether a packet of the node comes from a VIP, or from the client of a transparent connection. Health
-// checks need the host's NAT, and direct and late packets need another next hop than their destination's.
+// checks and probes need the host's NAT, and direct and late packets need another next hop than their destination's.
 static __always_inline bool is_plainly_routed(struct __sk_buff *skb, const struct packet *packet)
 {
     const __u8 *is_vip = bpf_map_lookup_elem(&addresses, packet->flow.source);
@@ -461,7 +463,7 @@ static __always_inline bool is_plainly_routed(struct __sk_buff *skb, const struc
     if (is_vip)
         return *is_vip;
     return !bpf_map_lookup_elem(&addresses, packet->flow.destination) &&
-           !bpf_skb_load_bytes(skb, ETH_ALEN, &tag, ETH_ALEN) && tag != late_tag;
+           !bpf_skb_load_bytes(skb, ETH_ALEN, &tag, ETH_ALEN) && tag != late_tag && tag != unmatched_tag;
 }
 
 // Runs for the packets that an uplink receives.

@@ -121,7 +121,7 @@ impl Program {
 }
 
 fn load_object(plan: &Plan, device: u32, blocks: u32, admitted: u32) -> anyhow::Result<Ebpf> {
-    let [a, b, c, d, e, f] = contract::hop_tags::LATE;
+    let word = |[a, b, c, d, e, f]: [u8; 6]| u64::from_le_bytes([a, b, c, d, e, f, 0, 0]);
     let mut object = EbpfLoader::new()
         .btf(None)
         .map_max_entries("table", blocks)
@@ -133,7 +133,8 @@ fn load_object(plan: &Plan, device: u32, blocks: u32, admitted: u32) -> anyhow::
         .override_global("device_max_frame", &host::GSO_MAX_SIZE, true)
         .override_global("device_mac", &plan.mac, true)
         .override_global("probe_tag", &plan.probe_tag.unwrap_or(0), true)
-        .override_global("late_tag", &u64::from_le_bytes([a, b, c, d, e, f, 0, 0]), true)
+        .override_global("late_tag", &word(contract::hop_tags::LATE), true)
+        .override_global("unmatched_tag", &word(contract::hop_tags::UNMATCHED), true)
         .load(OBJECT)?;
 
     let mut addresses: HashMap<_, [u8; 16], u8> =

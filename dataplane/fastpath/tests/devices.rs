@@ -336,9 +336,11 @@ fn transparent_packets_bypass_the_firewall_but_direct_and_late_ones_do_not() {
     assert_eq!(run(Hook::FromLan, reply, SYN | ACK), None);
     assert_eq!(run(Hook::FromLan, reply, ACK), None, "the new connection may be a container's");
 
-    let mut late = Segment::new(reply, ACK).frame();
-    late[6..12].copy_from_slice(&contract::hop_tags::LATE);
-    assert_eq!(redirected(&program, Hook::FromNode, &late), None);
+    for tag in [contract::hop_tags::LATE, contract::hop_tags::UNMATCHED] {
+        let mut tagged = Segment::new(reply, ACK).frame();
+        tagged[6..12].copy_from_slice(&tag);
+        assert_eq!(redirected(&program, Hook::FromNode, &tagged), None);
+    }
     assert_eq!(run(Hook::FromNode, flow("192.0.2.7", 40_000, 443), ACK), None);
 }
 

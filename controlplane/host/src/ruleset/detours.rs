@@ -168,7 +168,9 @@ fn bypass_conntrack(plan: &Plan, uplinks: &InterfaceSets) -> String {
     let is_claimed = format!("meta mark {}", plan.reply_table());
     let select = select_from(plan, uplinks);
 
-    let mut early = String::new();
+    // A probe for a foreign connection needs that connection's NAT.
+    let mut early =
+        format!("iifname {} ether saddr {} accept\n", plan.device, Mac(hop_tags::UNMATCHED));
     for from_client in any_of("saddr !=", &[&plan.vips[..], &plan.internal].concat()) {
         early += &format!("iifname {} {from_client} notrack\n", plan.device);
     }

@@ -3,6 +3,8 @@
 //! The backend's packets in such a connection look like its replies to the node. But the packets in the other direction
 //! do not come from a node's device, so the table learns the connection from those. Conntrack cannot do this: by the time
 //! that it has found no entry for a reply to the node, it has created one.
+//!
+//! If the table has missed those packets, the node receives the backend's retransmissions, and provokes another one.
 
 use std::collections::BTreeSet;
 

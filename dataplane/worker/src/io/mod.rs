@@ -17,6 +17,7 @@ pub(crate) mod responses;
 pub(crate) mod rings;
 pub(crate) mod steer;
 pub(crate) mod syns;
+mod unmatched;
 
 use std::sync::Arc;
 
@@ -41,6 +42,7 @@ use self::pacer::Pacer;
 use self::port::Port;
 use self::rings::{Handoff, Rings};
 use self::syns::SynSample;
+use self::unmatched::UnmatchedSenders;
 
 /// The worker that runs the control plane.
 pub(crate) const MAIN_WORKER: u16 = 0;
@@ -103,6 +105,7 @@ pub(crate) struct Limits {
     pub resets: RateLimit,
     pub icmp_errors: RateLimit,
     pub pacer: Pacer,
+    pub unmatched: UnmatchedSenders,
 }
 
 impl Default for Limits {
@@ -112,6 +115,7 @@ impl Default for Limits {
             resets: RateLimit::per_second(RESETS_PER_SECOND),
             icmp_errors: RateLimit::per_second(ICMP_ERRORS_PER_SECOND),
             pacer: Pacer::default(),
+            unmatched: UnmatchedSenders::default(),
         }
     }
 }

@@ -6,19 +6,20 @@
 //! reports that the connection does not exist. If the connection's end is still unconfirmed, the client has either been
 //! notified of that end or caused it.
 
+use contract::hop_tags;
 use engine::guard::{Guard, MAX_ANSWER_LEN, Verdict};
 use engine::shard::{NO_SLOT, Shard};
 use engine::time::Instant;
+use engine::wire::ethernet::Mac;
 use engine::wire::segment::{self, Segment};
 use engine::wire::{Checksums, ethernet};
 
 use crate::capture::Direction;
-use crate::counters::{Counter, Counters};
-use crate::io::limit::RateLimit;
-use crate::io::port::Port;
-use crate::io::{Ownership, responses};
+use crate::counters::Counter;
+use crate::io::{Io, Ownership, Ports, responses};
 use crate::nic::{Frame, Nic};
 
+use super::forwarder::send_generated;
 use super::input::MAX_SEGMENTS;
 use super::lost::LostConnections;
 use super::shards::Waiting;
@@ -27,12 +28,10 @@ const _: () = assert!(MAX_SEGMENTS <= u64::BITS as usize && segment::RESET_LEN <
 
 /// Filters a shard's queued segments, and responds to those without a connection.
 pub(crate) struct Screen<'a, N: Nic> {
-    pub lan: &'a mut Port<N>,
+    pub io: &'a mut Io<N>,
     pub ownership: &'a Ownership,
     pub lost: &'a LostConnections,
-    pub resets: &'a mut RateLimit,
     pub now_us: u64,
-    pub counters: &'a mut Counters,
 }
 
 impl<N: Nic> Screen<'_, N> {
@@ -57,7 +56,8 @@ impl<N: Nic> Screen<'_, N> {
             let unmatched = shard.look_up(std::slice::from_mut(&mut segment));
 
             let mut response = [0; MAX_ANSWER_LEN];
-            let is_foreign = unmatched && !self.lan.local.vips.contains(&segment.flow.local.addr);
+            let is_foreign =
+                unmatched && !self.io.ports.lan.local.vips.contains(&segment.flow.local.addr);
             let verdict = if is_foreign && self.lost.contains(&segment.flow) {
                 Verdict::Reset
             } else if is_foreign {
@@ -77,6 +77,10 @@ impl<N: Nic> Screen<'_, N> {
             };
 
             let response_len = match verdict {
+                Verdict::Drop if is_foreign => {
+                    self.probe_routed_connection(&segment);
+                    0
+                }
                 Verdict::Log | Verdict::Drop => 0,
                 Verdict::Answer(len) => len,
                 Verdict::Reset => self.reset(&segment, &mut response),
@@ -99,9 +103,16 @@ impl<N: Nic> Screen<'_, N> {
     /// Counts a refused segment and sends its response. Without one, a capture shows it as dropped.
     #[inline(always)]
     fn refuse(&mut self, frame: &N::Frame, response: &[u8], reason: Counter) {
-        let Screen { now_us, lan, ownership, counters, .. } = self;
+        let Io { ports: Ports { lan, .. }, counters, .. } = self.io;
         if !response.is_empty() {
-            responses::return_to_sender(*now_us, lan, ownership, frame, response, counters);
+            responses::return_to_sender(
+                self.now_us,
+                lan,
+                self.ownership,
+                frame,
+                response,
+                counters,
+            );
         }
 
         match reason {
@@ -117,13 +128,25 @@ impl<N: Nic> Screen<'_, N> {
     }
 
     fn reset(&mut self, segment: &Segment<'_>, response: &mut [u8]) -> usize {
-        if !self.resets.allows(self.now_us) {
-            self.counters.drop_rate_limited += 1;
+        if !self.io.limits.resets.allows(self.now_us) {
+            self.io.counters.drop_rate_limited += 1;
             return 0;
         }
         let len = segment::reset_for(segment, response);
-        self.counters.resets += u64::from(len > 0);
+        self.io.counters.resets += u64::from(len > 0);
         len
+    }
+
+    /// Helps the host to recognize a connection that it should route itself. An appliance routes nothing.
+    #[cold]
+    fn probe_routed_connection(&mut self, segment: &Segment<'_>) {
+        if self.io.ports.lan.net.router.is_some()
+            && let Some(probe) = self.io.limits.unmatched.probe_for(self.now_us, segment)
+            && self.io.limits.resets.allows(self.now_us)
+        {
+            let (from, to) = (Mac(hop_tags::UNMATCHED), probe.flow.remote.addr);
+            send_generated(self.now_us, from, &probe, &[], to, self.io);
+        }
     }
 }
 
