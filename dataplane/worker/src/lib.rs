@@ -8,8 +8,9 @@
 //! The packet path must never allocate, take a lock, make a system call or format a string. TCP state is handled by the
 //! `engine` crate, and the transport of batches over the link by the `replication` crate.
 //!
-//! Start reading at `worker`, which contains the loop. `io` receives and sends frames, `replica` runs the shards
-//! according to the node's role, and `replica/log` implements the log.
+//! Start reading at `worker`, which contains the loop. Each of the layers below it uses only the later ones: `group`
+//! dispatches frames and queries, `monitor` runs the health checks, `replica` runs the shards according to the node's
+//! role, and `io` receives and sends frames.
 
 pub mod build;
 pub mod capture;
@@ -48,15 +49,15 @@ pub use idle::waker::{Waker, WakingSender};
 pub use io::classify::MAX_VIPS;
 pub use io::conflict::ConflictingHost;
 pub use io::frames;
+pub use io::loss::FrameLoss;
 pub use io::port::LINK_HASH_MODULUS;
 pub use layout::{Layout, PORTS_PER_GROUP, Split};
 pub use loaded_settings::LoadedSettings;
-pub use monitor::loss::FrameLoss;
 #[cfg(feature = "dpdk")]
 pub use nic::dpdk::DpdkNic;
 pub use nic::memory::{MemoryNic, Wire};
 pub use nic::{Frame, Nic, Offloads, RxChecksum, TxChecksum};
 pub use query::Query;
-pub use replica::backlog::BUFFERS_PER_BACKLOG;
 pub use replica::input::LOG_VERSION;
+pub use replica::primary::backlog::BUFFERS_PER_BACKLOG;
 pub use worker::{LoopOutcome, Wait, Worker};

@@ -1,6 +1,7 @@
 //! One worker's part of a group: the replica, and the code that feeds it frames, directives and queries.
 
 mod backend_scans;
+pub(crate) mod handshakes;
 mod inspect;
 mod main_worker;
 mod receive;

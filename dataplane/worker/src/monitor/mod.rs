@@ -3,7 +3,6 @@
 //! results as commands to its shards ([`Monitor::sync_shards`]).
 
 mod egress;
-pub(crate) mod loss;
 pub(crate) mod overload;
 pub(crate) mod unserved;
 mod watch;

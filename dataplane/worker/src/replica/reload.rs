@@ -20,11 +20,11 @@ use crate::loaded_settings::LoadedSettings;
 use crate::nic::Nic;
 
 use super::Replica;
-use super::backup_backends::pools_on_backups;
-use super::early::LastSent;
 use super::input::Input;
+use super::primary::backup_backends::pools_on_backups;
+use super::primary::early::LastSent;
+use super::primary::step::Now;
 use super::shards::{FOREIGN_SETTINGS, Shards, Slot};
-use super::step::Now;
 
 /// How long a reload may wait for the first results of its health checks, unless they are allowed to be slower.
 const FIRST_RESULTS_US: u64 = 2_000_000;

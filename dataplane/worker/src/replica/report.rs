@@ -2,7 +2,7 @@
 
 use replication::MAX_PEERS;
 
-use super::apply::Fault;
+use super::backup::apply::Fault;
 use super::log::channel::Channel;
 use super::log::transfer::StateTransfer;
 use super::{Replica, State};

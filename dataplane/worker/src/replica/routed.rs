@@ -15,17 +15,16 @@ use engine::wire::ethernet;
 use replication::{Path, PeerIndex};
 
 use super::Replica;
-use super::egress::Held;
+use super::primary::egress::Held;
 use crate::counters::Counters;
 use crate::io::Io;
+use crate::io::held::weight_of;
 use crate::io::passing::{self, Kind};
 use crate::io::port::is_addressed_to;
 use crate::nic::{BURST, Frame, Nic};
 
 /// The capacity of the queue, and the most SYNs that are held.
 const MAX_FRAMES: usize = 1024;
-/// A GSO frame counts as this many, because its pool is small.
-const GSO_WEIGHT: usize = 8;
 /// An older packet has been retransmitted (RFC 6298 2.1).
 const MAX_AGE_US: u64 = 1_000_000;
 
@@ -38,10 +37,6 @@ pub(crate) struct Routed<F> {
     served_us: u64,
     held_syns: VecDeque<Held<F>>,
     pub(super) next_scan_us: u64,
-}
-
-pub(super) fn weight_of(frame: &impl Frame) -> usize {
-    if frame.rx_mss().is_some() { GSO_WEIGHT } else { 1 }
 }
 
 impl<F: Frame> Routed<F> {

@@ -5,7 +5,7 @@
 //! | normal | It processes one burst. |
 //! | a full burst of forwarded packets | It processes a few more bursts. |
 //! | several full bursts in a row | It also reads ahead, which measures the queue, since few drivers report its length. |
-//! | the read-ahead queue is full | It drains the NIC. The shards' segments go to their [backlogs](crate::replica::backlog), and all other frames are processed at once. |
+//! | the read-ahead queue is full | It drains the NIC. The shards' segments go to their [backlogs](crate::replica::primary::backlog), and all other frames are processed at once. |
 
 use std::collections::VecDeque;
 

@@ -10,7 +10,7 @@ use crate::io::Io;
 use crate::nic::Nic;
 use crate::replica::Replica;
 use crate::replica::input::Input;
-use crate::replica::step::Now;
+use crate::replica::primary::step::Now;
 
 impl<N: Nic> Replica<N> {
     /// Like [`log_and_step`](Self::log_and_step), for an input that terminates the forwarded

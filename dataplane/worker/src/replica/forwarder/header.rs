@@ -1,7 +1,7 @@
 //! Ensures that a backend receives the node's PROXY header and never a forged one.
 //!
 //! The header occupies the sequence numbers just before the client's first byte. Until the backend
-//! acknowledges it, the client's segments cause it to be sent again, and [wait](super::held) behind it.
+//! acknowledges it, the client's segments cause it to be sent again, and [wait](crate::io::held) behind it.
 
 use engine::shard::Forwarded;
 use engine::wire::proxy;

@@ -15,8 +15,8 @@ use crate::io::Io;
 use crate::nic::{Frame, Nic};
 use crate::replica::Replica;
 use crate::replica::input::{Input, MAX_CHANGES};
+use crate::replica::primary::step::Now;
 use crate::replica::shards::{Slot, Waiting};
-use crate::replica::step::Now;
 
 /// A worker probes at most 20,000 connections per second.
 const PROBE_COST_US: u64 = 50;

@@ -6,7 +6,7 @@ use crate::io::Io;
 use crate::nic::Nic;
 use crate::replica::Replica;
 use crate::replica::input::{Input, MAX_CHANGES};
-use crate::replica::step::Now;
+use crate::replica::primary::step::Now;
 
 impl<N: Nic> Replica<N> {
     /// Logs a shard's pending reports. Returns false if those that must precede a change do not fit into the log.

@@ -37,7 +37,7 @@ use replication::Lsn;
 
 use super::super::input::MAX_CHANGES;
 use crate::flow_cache::Partition;
-use crate::replica::step::Now;
+use crate::replica::primary::step::Now;
 use offload::Offload;
 use opening::SynCopies;
 pub(super) use opening::SynPacket;

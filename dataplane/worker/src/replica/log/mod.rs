@@ -29,7 +29,7 @@ use crate::nic::{Frame, Nic};
 use self::channel::{Channel, ChannelOpener};
 use self::transfer::StateTransfer;
 use self::watermarks::Watermarks;
-use super::egress::Held;
+use super::primary::egress::Held;
 use super::shards::Waiting;
 
 /// Transmit queue entries reserved for heartbeats, so that a busy link is not mistaken for a failed one.

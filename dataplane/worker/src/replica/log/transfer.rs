@@ -15,7 +15,7 @@ use replication::{BatchNumber, Lsn, PeerIndex, RecordKind, Session};
 
 use super::throttle::Throttle;
 use crate::loaded_settings::LoadedSettings;
-use crate::replica::budget::SNAPSHOT_BYTES_PER_ITERATION;
+use crate::replica::primary::budget::SNAPSHOT_BYTES_PER_ITERATION;
 use crate::replica::shards::Slot;
 
 /// Per-record overhead in the log, in bytes.

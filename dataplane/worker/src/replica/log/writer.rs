@@ -18,8 +18,8 @@ use replication::{
 
 use crate::io::Io;
 use crate::nic::{Frame, Nic};
+use crate::replica::flood::tap;
 use crate::replica::input::TIME_BYTES;
-use crate::replica::tap;
 
 use super::channel::Channel;
 use super::throttle::Throttle;

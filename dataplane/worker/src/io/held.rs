@@ -10,13 +10,19 @@ use engine::seq::SeqNumber;
 use engine::shard::Forwarded;
 
 use crate::nic::Frame;
-use crate::replica::routed::weight_of;
 
 const MAX_FRAMES: usize = 512;
 /// An older segment has been retransmitted (RFC 6298 2.1).
 const MAX_AGE_US: u64 = 1_000_000;
+/// A GSO frame counts as this many, because its pool is small.
+const GSO_WEIGHT: usize = 8;
 
-pub(super) struct HeldSegment<F> {
+/// Returns how much a held frame counts toward a limit.
+pub(crate) fn weight_of(frame: &impl Frame) -> usize {
+    if frame.rx_mss().is_some() { GSO_WEIGHT } else { 1 }
+}
+
+pub(crate) struct HeldSegment<F> {
     pub frame: F,
     pub ip_len: usize,
     client: Flow,
@@ -36,7 +42,7 @@ impl<F: Frame> HeldSegments<F> {
     }
 
     /// Adds a segment, and drops the oldest ones if there is no room for it.
-    pub(super) fn hold(&mut self, now_us: u64, frame: F, ip_len: usize, connection: &Forwarded) {
+    pub(crate) fn hold(&mut self, now_us: u64, frame: F, ip_len: usize, connection: &Forwarded) {
         self.weight += weight_of(&frame);
         while self.weight > MAX_FRAMES {
             self.remove(0);
@@ -52,7 +58,7 @@ impl<F: Frame> HeldSegments<F> {
     }
 
     /// Removes and returns a connection's oldest segment.
-    pub(super) fn take(&mut self, connection: &Forwarded) -> Option<HeldSegment<F>> {
+    pub(crate) fn take(&mut self, connection: &Forwarded) -> Option<HeldSegment<F>> {
         let index = self.segments.iter().position(|held| {
             held.first_byte == connection.first_byte() && held.client == connection.client
         })?;

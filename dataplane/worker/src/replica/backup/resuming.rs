@@ -5,20 +5,20 @@ use std::sync::Arc;
 use engine::shard::Shard;
 use engine::shard::outdated::{CommonState, skip_ports};
 
-use super::logged_packets::LoggedPackets;
-use super::lost::LostConnections;
-use super::shards::{Placement, Shards};
-use super::{Replica, State};
 use crate::events::Event;
 use crate::io::Io;
 use crate::nic::Nic;
 use crate::remembered::Latest;
+use crate::replica::flood::logged_packets::LoggedPackets;
+use crate::replica::primary::lost::LostConnections;
+use crate::replica::shards::{Placement, Shards};
+use crate::replica::{Replica, State};
 
 /// The number of different first source ports, among which the incarnation selects one.
 const MAX_STRIDES: u64 = 499;
 
 /// The progress of a start from remembered shards.
-pub(super) struct Resuming {
+pub(in crate::replica) struct Resuming {
     latest: Arc<Latest>,
     /// The shards that this worker has yet to create, in reverse order.
     pending: Vec<u16>,
@@ -26,7 +26,7 @@ pub(super) struct Resuming {
 
 impl<N: Nic> Replica<N> {
     /// Moves the shards to the group's store, unless they are invalid.
-    pub(super) fn remember_shards(&mut self, now_us: u64) {
+    pub(in crate::replica) fn remember_shards(&mut self, now_us: u64) {
         let store = self.mailbox.remembered();
         let Some(first) = self.shards.slots.first().filter(|_| !store.has_diverged()) else {
             return;
@@ -40,7 +40,7 @@ impl<N: Nic> Replica<N> {
     }
 
     /// Turns a spare into the primary.
-    pub(super) fn start_fresh(&mut self, now_us: u64, io: &Io<N>) {
+    pub(in crate::replica) fn start_fresh(&mut self, now_us: u64, io: &Io<N>) {
         let placement = Placement::own(io.workers);
         self.state = State::Applying { since_us: now_us, records: 0 };
         self.mailbox.remembered().set_diverged(false);

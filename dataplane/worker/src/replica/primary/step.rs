@@ -9,13 +9,13 @@ use replication::{GateMode, Loan};
 use crate::io::Io;
 use crate::nic::Nic;
 
-use super::Replica;
 use super::budget::Budget;
 use super::early::LastSent;
 use super::egress::FrameEgress;
-use super::input::Input;
-use super::log::WorkerLog;
-use super::shards::{Slot, Waiting};
+use crate::replica::Replica;
+use crate::replica::input::Input;
+use crate::replica::log::WorkerLog;
+use crate::replica::shards::{Slot, Waiting};
 
 /// The time of the current iteration, as shard time and as local time.
 #[derive(Clone, Copy, Debug)]
@@ -81,7 +81,7 @@ impl<N: Nic> Step<'_, N> {
 
 impl<N: Nic> Replica<N> {
     /// Logs an input and steps the shard at `index`. Returns false if the input is blocked by back-pressure.
-    pub(super) fn log_and_step(
+    pub(in crate::replica) fn log_and_step(
         &mut self,
         index: usize,
         now: Now,
@@ -117,7 +117,7 @@ impl<N: Nic> Replica<N> {
     /// Returns whether a record fits into the log and, if `may_send` is set, a step's packets into the gate and port.
     /// A state transfer can also withhold capacity.
     #[inline]
-    pub(super) fn has_capacity(
+    pub(in crate::replica) fn has_capacity(
         &self,
         index: usize,
         body_len: usize,

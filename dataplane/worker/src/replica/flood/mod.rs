@@ -7,11 +7,15 @@
 //! buffer is empty, new frames are queued after the buffered ones, so no connection sees reordered segments. Kicks are
 //! sent in the meantime.
 
+pub(super) mod buffer;
+pub(super) mod logged_packets;
+pub(super) mod tap;
+
 use engine::wire::Checksums;
 use engine::wire::ethernet;
 use engine::wire::segment::Segment;
 
-use super::flood_buffer::{LONG_GAP_US, Reinjection, SLACK_US};
+use self::buffer::{LONG_GAP_US, Reinjection, SLACK_US};
 use super::input::MAX_SEGMENTS;
 use super::{Replica, State};
 use crate::events::Event;

@@ -12,9 +12,9 @@ use crate::counters::Counters;
 use crate::events::RefusedRecord;
 use crate::nic::Frame;
 
-use super::input::{Body, Input, MAX_SEGMENTS, Packets};
-use super::log::channel::{Channel, Exchange, exchange_at};
-use super::shards::Shards;
+use crate::replica::input::{Body, Input, MAX_SEGMENTS, Packets};
+use crate::replica::log::channel::{Channel, Exchange, exchange_at};
+use crate::replica::shards::Shards;
 
 /// The reason why a backup stopped applying the log. A fault is permanent, because the state has diverged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -11,9 +11,9 @@ use crate::events::Event;
 use crate::io::{Io, MAIN_WORKER};
 use crate::nic::Nic;
 
-use super::input::Input;
 use super::step::Now;
-use super::{Replica, State};
+use crate::replica::input::Input;
+use crate::replica::{Replica, State};
 
 /// Interval at which a worker compares its shards' marks with those of the node.
 const SYNC_INTERVAL_US: u64 = 1_000;
@@ -21,7 +21,7 @@ const SYNC_INTERVAL_US: u64 = 1_000;
 impl<N: Nic> Replica<N> {
     /// Publishes the shards' marks if that is due. Returns whether it was.
     #[inline]
-    pub(super) fn publish_staleness(&mut self, now_us: u64, io: &mut Io<N>) -> bool {
+    pub(in crate::replica) fn publish_staleness(&mut self, now_us: u64, io: &mut Io<N>) -> bool {
         let is_due = now_us >= self.next_staleness_us;
         if is_due {
             self.next_staleness_us = now_us + SYNC_INTERVAL_US;

@@ -21,9 +21,9 @@ use crate::mailbox::Mailbox;
 use crate::nic::Frame;
 
 use super::apply::{Fault, apply_record};
-use super::budget::SNAPSHOT_BYTES_PER_ITERATION;
-use super::log::channel::Channel;
-use super::shards::Shards;
+use crate::replica::log::channel::Channel;
+use crate::replica::primary::budget::SNAPSHOT_BYTES_PER_ITERATION;
+use crate::replica::shards::Shards;
 
 /// Maximum number of records processed per iteration, so that confirmations and heartbeats are not delayed.
 const RECORDS_PER_ITERATION: u64 = 128;

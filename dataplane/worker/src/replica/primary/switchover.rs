@@ -11,10 +11,10 @@
 use engine::wire::ethernet::Mac;
 use replication::PeerIndex;
 
-use super::{Replica, State};
 use crate::io::port::is_addressed_to;
 use crate::io::{Io, Ports};
 use crate::nic::{Frame, Nic};
+use crate::replica::{Replica, State};
 
 impl<N: Nic> Replica<N> {
     /// Returns whether client frames are expected here, because this node is active, is about to be, or recently was.
@@ -25,7 +25,7 @@ impl<N: Nic> Replica<N> {
 
     /// Returns whether stepping has stopped for a switchover. Pending kicks, settings changes and deferred work are
     /// completed first.
-    pub(super) fn is_quiescing(&self) -> bool {
+    pub(in crate::replica) fn is_quiescing(&self) -> bool {
         let settled = self.kicks.shards >= self.shards.slots.len() && !self.settings_due;
         self.directive.quiesce != 0 && settled && !self.is_finishing_work()
     }
@@ -59,7 +59,7 @@ impl<N: Nic> Replica<N> {
     }
 
     /// Turns the primary into a backup that keeps its shards. The new primary's log starts from the same state.
-    pub(super) fn become_backup(&mut self, io: &mut Io<N>) {
+    pub(in crate::replica) fn become_backup(&mut self, io: &mut Io<N>) {
         self.leave_service(io);
         for slot in &mut self.shards.slots {
             slot.errors.clear();
@@ -105,7 +105,12 @@ impl<N: Nic> Replica<N> {
     }
 
     /// Forwards the segments that were queued until `peer` became active.
-    pub(super) fn forward_queued(&mut self, now_us: u64, peer: PeerIndex, io: &mut Io<N>) {
+    pub(in crate::replica) fn forward_queued(
+        &mut self,
+        now_us: u64,
+        peer: PeerIndex,
+        io: &mut Io<N>,
+    ) {
         self.holds_segments = false;
         self.blocked = false;
         for slot in &mut self.shards.slots {

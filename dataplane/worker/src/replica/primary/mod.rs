@@ -1,7 +1,25 @@
 //! The primary role: logs the input, steps the shard, and holds the resulting packets until the log is confirmed.
 //!
 //! If the log, the gate or the NIC's transmit queue is full, input is queued. What does not fit into a shard's queue
-//! waits in its [backlog](super::backlog).
+//! waits in its [backlog](self::backlog).
+
+mod admitting;
+pub(crate) mod backlog;
+pub(super) mod backup_backends;
+pub(super) mod budget;
+mod commands;
+pub(super) mod early;
+pub(super) mod egress;
+pub(crate) mod handshakes;
+mod ledger;
+pub(super) mod lost;
+pub(super) mod overload;
+pub(super) mod replicated_time;
+mod screen;
+mod staleness;
+pub(super) mod step;
+mod sticky;
+mod switchover;
 
 use std::ops::Range;
 
@@ -21,10 +39,10 @@ use crate::io::port::Port;
 use crate::io::{Io, Ports};
 use crate::nic::{Frame, Nic};
 
+use self::screen::Screen;
+use self::step::Now;
 use super::input::{self, Input, LENGTH_BYTES, MAX_BODY_BYTES, TIME_BYTES};
-use super::screen::Screen;
 use super::shards::{Slot, Waiting};
-use super::step::Now;
 use super::{Replica, State};
 
 /// Maximum time between log records of a worker with connections or cookies.

@@ -1,7 +1,12 @@
 //! The backup role: confirms the received log and then applies it. Also receives the shards while the node is joining.
 
-use super::apply::{Fault, apply_channel};
-use super::joining::RestoreContext;
+pub(super) mod apply;
+pub(super) mod joining;
+pub(super) mod resuming;
+mod takeover;
+
+use self::apply::{Fault, apply_channel};
+use self::joining::RestoreContext;
 use super::log::channel::Channel;
 use super::{RECORDS_PER_ITERATION, Replica, State};
 use crate::events::Event;

@@ -19,10 +19,10 @@ use crate::counters::Counter;
 use crate::io::{Io, Ownership, Ports, responses};
 use crate::nic::{Frame, Nic};
 
-use super::forwarder::send_generated;
-use super::input::MAX_SEGMENTS;
 use super::lost::LostConnections;
-use super::shards::Waiting;
+use crate::replica::forwarder::send_generated;
+use crate::replica::input::MAX_SEGMENTS;
+use crate::replica::shards::Waiting;
 
 const _: () = assert!(MAX_SEGMENTS <= u64::BITS as usize && segment::RESET_LEN <= MAX_ANSWER_LEN);
 

@@ -8,7 +8,6 @@
 mod burst;
 mod ending;
 mod header;
-mod held;
 mod mirror;
 mod notices;
 mod packets;
@@ -32,9 +31,8 @@ use crate::io::Io;
 use crate::nic::{Frame, Nic, RxChecksum};
 
 use super::Replica;
+use super::primary::step::Now;
 use super::shards::{Slot, Waiting};
-use super::step::Now;
-pub(crate) use held::HeldSegments;
 pub(crate) use mirror::Mirror;
 pub(super) use packets::send_generated;
 use packets::{

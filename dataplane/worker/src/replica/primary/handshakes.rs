@@ -5,57 +5,25 @@
 
 use engine::settings::ServiceSettings;
 use engine::tls::{HandshakeId, HandshakeResult, TicketKey};
-use handshake::{Completed, Handshaker, StepQueue, StepRunner};
+use handshake::{Completed, StepQueue};
 
-use crate::group::Group;
 use crate::io::Io;
 use crate::nic::Nic;
 
-use super::input::{Input, TIME_BYTES};
 use super::step::Now;
-use super::{Replica, State};
+use crate::replica::input::{Input, TIME_BYTES};
+use crate::replica::{Replica, State};
 
 /// Identifies a step within a worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Tag {
+pub(crate) struct Tag {
     group: u8,
     shard: u16,
     id: HandshakeId,
 }
 
-/// A worker's handshake state, shared by its groups.
-pub(crate) struct Handshakes {
-    queue: StepQueue<Tag>,
-    /// The group that is the first to be asked for a handshake.
-    next_group: usize,
-}
-
-impl Handshakes {
-    pub fn new(handshaker: Handshaker) -> (Handshakes, StepRunner) {
-        let (queue, runner) = StepQueue::new(handshaker);
-        (Handshakes { queue, next_group: 0 }, runner)
-    }
-
-    /// Logs the results that have arrived, and queues further steps. Returns whether any work was done.
-    #[inline(never)]
-    pub fn run<N: Nic>(&mut self, groups: &mut [Group<N>], now_us: u64, io: &mut Io<N>) -> bool {
-        let mut busy = false;
-        for group in groups.iter_mut() {
-            busy |= group.replica.finish_handshakes(&mut self.queue, now_us, io);
-        }
-        while !self.queue.is_full()
-            && let Some(group) = rotation(self.next_group, groups.len())
-                .find(|&group| groups[group].replica.submit_handshake(&mut self.queue))
-        {
-            (self.next_group, busy) = (group + 1, true);
-        }
-        self.queue.flush();
-        busy
-    }
-}
-
 /// Returns all indices below `count`, starting at `first`.
-fn rotation(first: usize, count: usize) -> impl Iterator<Item = usize> {
+pub(crate) fn rotation(first: usize, count: usize) -> impl Iterator<Item = usize> {
     (first..count).chain(0..first.min(count))
 }
 
@@ -85,7 +53,7 @@ impl<N: Nic> Replica<N> {
     }
 
     /// Queues the most urgent step of the next shard that has one. Returns false if there is none.
-    fn submit_handshake(&mut self, queue: &mut StepQueue<Tag>) -> bool {
+    pub(crate) fn submit_handshake(&mut self, queue: &mut StepQueue<Tag>) -> bool {
         if !self.may_log_handshakes() {
             return false;
         }
@@ -103,7 +71,7 @@ impl<N: Nic> Replica<N> {
     }
 
     /// Logs the results for this group, and drops those that are outdated. Returns whether any was logged.
-    fn finish_handshakes(
+    pub(crate) fn finish_handshakes(
         &mut self,
         queue: &mut StepQueue<Tag>,
         now_us: u64,
@@ -154,7 +122,7 @@ impl<N: Nic> Replica<N> {
     }
 
     /// Shares the group's ticket keys with all workers of this node, or withdraws them if the shard is gone.
-    pub(super) fn publish_ticket_keys(&mut self, io: &Io<N>) {
+    pub(in crate::replica) fn publish_ticket_keys(&mut self, io: &Io<N>) {
         let shard = self.ticket_shard(io).map(|index| &self.shards.slots[index].shard);
         let keys = shard.map_or(&[][..], |shard| shard.ticket_keys());
         if keys.first() != self.tls.published.as_ref() {

@@ -4,12 +4,12 @@ use engine::shard::NO_SLOT;
 use engine::wire::ethernet;
 use engine::wire::plain::Plain;
 
-use super::Replica;
 use super::backlog::{Dequeued, PRIORITIES, Priority};
-use super::input::MAX_SEGMENTS;
-use super::shards::{Slot, Waiting};
 use crate::io::Io;
 use crate::nic::{BURST, Frame, Nic};
+use crate::replica::Replica;
+use crate::replica::input::MAX_SEGMENTS;
+use crate::replica::shards::{Slot, Waiting};
 
 /// The segments with high priority that one iteration takes.
 const HIGH_PER_ITERATION: usize = 4 * BURST;
@@ -169,7 +169,7 @@ impl<N: Nic> Replica<N> {
     }
 
     /// Drops the backlogs, because this node no longer serves. The senders retransmit to the next primary.
-    pub(super) fn drop_backlogs(&mut self, io: &mut Io<N>) {
+    pub(in crate::replica) fn drop_backlogs(&mut self, io: &mut Io<N>) {
         for slot in &mut self.shards.slots {
             io.counters.drop_role_ended += slot.backlog.clear() as u64;
         }

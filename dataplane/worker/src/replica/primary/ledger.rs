@@ -7,9 +7,9 @@ use replication::{GateMode, GateQueue};
 use crate::io::Io;
 use crate::nic::Nic;
 
-use super::Replica;
-use super::input::Input;
 use super::step::Now;
+use crate::replica::Replica;
+use crate::replica::input::Input;
 
 impl<N: Nic> Replica<N> {
     /// Returns whether this is the first worker to notice the ledger's latest notification.

@@ -6,9 +6,9 @@ use std::collections::BTreeSet;
 use engine::settings::PoolSettings;
 use engine::shard::{ServerChange, ServerOrder, Shard};
 
-use super::shards::Slot;
 use crate::config::GroupConfig;
 use crate::loaded_settings::LoadedSettings;
+use crate::replica::shards::Slot;
 
 /// Returns the command that resets the backups in favor of an available backend.
 fn reset(pool: u16, server: u16) -> ServerOrder {
@@ -34,7 +34,7 @@ fn available_regular(shard: &Shard, index: u16, pool: &PoolSettings) -> Option<u
 }
 
 /// Returns the names of the pools in which no regular backend is available.
-pub(super) fn pools_on_backups(shard: &Shard) -> BTreeSet<String> {
+pub(in crate::replica) fn pools_on_backups(shard: &Shard) -> BTreeSet<String> {
     let (settings, _) = shard.current_settings();
     let pools = (0..)
         .zip(&settings.pools)
@@ -44,7 +44,11 @@ pub(super) fn pools_on_backups(shard: &Shard) -> BTreeSet<String> {
 
 impl<F> Slot<F> {
     /// Queues a reset for each of the named pools to which a reload has given a regular backend.
-    pub(super) fn leave_backups(&mut self, names: &BTreeSet<String>, new: &LoadedSettings) {
+    pub(in crate::replica) fn leave_backups(
+        &mut self,
+        names: &BTreeSet<String>,
+        new: &LoadedSettings,
+    ) {
         let checks = new
             .checks
             .checks

@@ -6,7 +6,7 @@ const WORK_PER_ITERATION: u64 = 1_000_000;
 /// The number of connections after which an iteration starts no further pass over a whole table.
 const ENTRIES_PER_ITERATION: usize = 4096;
 /// The part of a snapshot that an iteration saves or restores. It takes less than a millisecond.
-pub(super) const SNAPSHOT_BYTES_PER_ITERATION: usize = 256 << 10;
+pub(in crate::replica) const SNAPSHOT_BYTES_PER_ITERATION: usize = 256 << 10;
 
 #[derive(Debug)]
 pub(crate) struct Budget {

@@ -19,7 +19,7 @@ const MIN_VISITS: usize = 64;
 const BYTES_PER_VISIT: usize = 16;
 
 /// Returns the origin of an IP packet's TCP payload, and its range in the packet.
-pub(super) fn locate(packet: &[u8]) -> Option<(Origin, Range<usize>)> {
+pub(in crate::replica) fn locate(packet: &[u8]) -> Option<(Origin, Range<usize>)> {
     let Segment { flow, seq, packet, payload, .. } =
         Segment::parse(packet, Checksums::Trusted).ok()?;
     // The flow hash has only 16 bits of entropy.
@@ -133,7 +133,7 @@ mod tests {
     use super::*;
     use crate::config::FloodLimits;
     use crate::nic::memory::MemoryFrame;
-    use crate::replica::flood_buffer::FloodBuffer;
+    use crate::replica::flood::buffer::FloodBuffer;
 
     /// Returns a frame with a range of the stream from `port`. Sequence numbers wrap around at offset 5,000.
     fn frame(port: u16, range: Range<u32>) -> MemoryFrame {

@@ -1,10 +1,10 @@
-//! The primary's side of a join: runs the [state transfer](super::log::transfer) in each iteration.
+//! The primary's side of a join: runs the [state transfer](crate::replica::log::transfer) in each iteration.
 
-use super::Replica;
-use super::log::WorkerLog;
-use super::shards::Shards;
 use crate::io::Io;
 use crate::nic::Nic;
+use crate::replica::Replica;
+use crate::replica::log::WorkerLog;
+use crate::replica::shards::Shards;
 
 impl<N: Nic> Replica<N> {
     /// Runs before the steps. Returns whether a shard is being saved.

@@ -9,10 +9,10 @@ use engine::wire::ethernet::Mac;
 use engine::wire::segment::SegmentHeader;
 use engine::wire::tcp::{Flags, Options};
 
-use super::Replica;
-use super::forwarder::send_generated;
 use crate::io::Io;
 use crate::nic::Nic;
+use crate::replica::Replica;
+use crate::replica::forwarder::send_generated;
 
 const ROUNDS: u8 = 3;
 /// The pause after each round. Linux replies to at most one unacceptable ACK per 500 ms.

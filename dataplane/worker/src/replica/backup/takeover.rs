@@ -4,11 +4,11 @@
 use engine::time::Instant;
 use replication::{Announcer, GateMode, Role};
 
-use super::{Kicks, Replica, State};
 use crate::clock::Clock;
 use crate::events::Event;
 use crate::io::{Claim, Io, MAIN_WORKER};
 use crate::nic::Nic;
+use crate::replica::{Kicks, Replica, State};
 
 /// Maximum number of records applied per iteration during a takeover. The limit is higher than a backup's, because
 /// clients are waiting, but still allows heartbeats to be sent.

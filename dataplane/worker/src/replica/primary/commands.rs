@@ -7,10 +7,10 @@ use crate::io::Io;
 use crate::nic::Nic;
 use crate::query::RemovedCommand;
 
-use super::Replica;
 use super::backup_backends::reset_for;
-use super::input::Input;
 use super::step::Now;
+use crate::replica::Replica;
+use crate::replica::input::Input;
 
 impl<N: Nic> Replica<N> {
     /// Queues a command for every shard. Returns false if this node is not active or a command queue is full.

@@ -10,9 +10,9 @@ use crate::io::Io;
 use crate::nic::Nic;
 use crate::query::{ListCursor, StickyChunk, StickyEntry, StickyRequest};
 
-use super::Replica;
-use super::input::{Input, MAX_CHANGES};
 use super::step::Now;
+use crate::replica::Replica;
+use crate::replica::input::{Input, MAX_CHANGES};
 
 /// The most slots of a table that one query visits.
 const SLOTS_PER_CHUNK: usize = 512;

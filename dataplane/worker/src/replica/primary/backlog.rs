@@ -129,7 +129,7 @@ pub(crate) struct Backlog {
 }
 
 impl Backlog {
-    pub(super) fn new(config: &Settings) -> Backlog {
+    pub(in crate::replica) fn new(config: &Settings) -> Backlog {
         let mut pool = Pool::new((config.pool_blocks / BUFFERS_PER_BACKLOG).max(MIN_BLOCKS));
         let is_unmatched = |queue| Class::Unmatched.has_queue(queue);
         pool.open_accounts(
