@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, error::Error, fmt, path::Path};
 use engine::settings::PoolSettings;
 use pem_file::PemReader;
 use serde::{Deserialize, Deserializer, de};
-use worker::checks::{Authorities, Bytes, CheckKind, PoolCheck, Trust};
+use worker_config::{Authorities, Bytes, CheckKind, PoolCheck, Trust};
 
 use super::{checker::Checker, pools::names_of, schema::PoolSection};
 

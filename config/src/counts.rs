@@ -1,8 +1,8 @@
 //! Limits on the lengths of lists. These are checked first, because they bound the time and memory that the other
 //! checks need.
 
-use replication::{MAX_LINKS, MAX_PEERS};
-use worker::{MAX_VIPS, networks::MAX_NETWORKS};
+use contract::{MAX_LINKS, MAX_PEERS};
+use worker_config::{MAX_NETWORKS, MAX_VIPS};
 
 use super::{checker::Checker, error::Problem, networks::MAX_ROUTES, pools, schema::NodeFile};
 

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use contract::MAX_PEERS;
 use engine::{
     addr::Addr,
     settings::{PoolSettings, ServiceKind, ServiceSettings},
     wire::ethernet::Mac,
 };
-use replication::MAX_PEERS;
 use serde::Serialize;
-use worker::{Layout, PORTS_PER_GROUP, Split};
+use worker_config::{Layout, PORTS_PER_GROUP, Split};
 
 use super::{Cidr, Cluster, MacAddress, Node, checker::Checker, schema::ClusterSection};
 

@@ -28,7 +28,7 @@ impl Host {
     /// The default detection timeout. Virtual machines and shared cores often stall for 100 ms or more.
     pub const DETECTION_TIMEOUT_MS: u32 = 500;
     /// The capacity of the gate. It is small, because the device always has GSO and the host's memory is shared.
-    pub(crate) const GATE_FRAMES: u32 = 1024;
+    pub const GATE_FRAMES: u32 = 1024;
 
     pub fn peers_at(&self, port: u16) -> Vec<SocketAddr> {
         self.peers.iter().map(|peer| SocketAddr::new(*peer, port)).collect()

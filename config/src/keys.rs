@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use replication::{KeyRing, KeyRingError};
+use contract::{KeyRing, KeyRingError};
 use strict_toml::read_text;
 
 use super::types::Secret;

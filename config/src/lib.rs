@@ -54,11 +54,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use contract::KeyRing;
 use engine::settings::{PoolSettings, ServiceSettings, SourceLimits, TcpConfig};
-use replication::KeyRing;
 use serde::{Serialize, de::DeserializeOwned};
 use strict_toml::Lines;
-use worker::checks::PoolCheck;
+use worker_config::PoolCheck;
 
 pub use backend_address::InvalidBackend;
 pub use error::{ConfigError, Problem, printable};

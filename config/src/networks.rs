@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use serde::Serialize;
-use worker::networks::{self, Attachment, LAN, StaticRoute, Topology};
+use worker_config::{AddressConfig, Attachment, LAN, StaticRoute, Topology};
 
 use super::{
     Bond, Cidr, IngressSettings, Lan, Node, NodeConfig,
@@ -56,7 +56,7 @@ impl Node {
 
     pub fn topology(&self, vips: &[Cidr]) -> Topology {
         let lan = &self.lan;
-        let mut all = vec![networks::Network {
+        let mut all = vec![worker_config::Network {
             attachment: Attachment { nic: 0, vlan: lan.vlan },
             addresses: lan.address_configs().collect(),
             is_bonded: lan.bond.is_some(),
@@ -68,7 +68,7 @@ impl Node {
             if nic == devices.len() {
                 devices.push(&network.device);
             }
-            all.push(networks::Network {
+            all.push(worker_config::Network {
                 attachment: Attachment { nic, vlan: network.vlan },
                 addresses: address_configs(&network.addresses, &network.gateways).collect(),
                 is_bonded: network.bond.is_some(),
@@ -86,7 +86,7 @@ impl Node {
 }
 
 impl Lan {
-    pub(super) fn address_configs(&self) -> impl Iterator<Item = worker::AddressConfig> {
+    pub(super) fn address_configs(&self) -> impl Iterator<Item = AddressConfig> {
         address_configs(&self.addresses, &self.gateways)
     }
 
@@ -95,10 +95,7 @@ impl Lan {
     }
 }
 
-fn address_configs(
-    addresses: &[Cidr],
-    gateways: &[IpAddr],
-) -> impl Iterator<Item = worker::AddressConfig> {
+fn address_configs(addresses: &[Cidr], gateways: &[IpAddr]) -> impl Iterator<Item = AddressConfig> {
     addresses.iter().map(|own| on_network(own, gateway_for(gateways, own.address)))
 }
 

@@ -2,6 +2,7 @@
 
 use std::{net::IpAddr, sync::Arc};
 
+use contract::Incarnation;
 use controlplane::{Identity, LegacyManifests, LogFormat, Manifest, MemberConfig, NodeName, Offer};
 use engine::{
     buffer::BLOCK_BYTES,
@@ -9,8 +10,8 @@ use engine::{
     settings::{Settings, SettingsBuilder},
     wire::ethernet::Mac,
 };
-use replication::{Incarnation, Protection};
-use worker::{AddressConfig, NetworkConfig, checks::Findings};
+use replication::Protection;
+use worker_config::{AddressConfig, ConfirmLimits, FloodLimits, Ingress, NetworkConfig};
 
 use serde::Serialize;
 
@@ -197,7 +198,7 @@ impl NodeConfig {
             content: content_manifest(content),
             source: Some(self.shared_source()),
             log_version: versions.log,
-            log_revision: replication::LOG_REVISION,
+            log_revision: contract::LOG_REVISION,
             link_version: versions.link,
             snapshot_version: versions.snapshot,
             workers: u16::try_from(self.node.cores.len()).unwrap_or(u16::MAX),
@@ -220,52 +221,21 @@ impl NodeConfig {
         formats.into_iter().chain([older::LAST_WITH_FIXED_BUFFERS]).map(manifests).collect()
     }
 
-    pub fn worker(
-        &self,
-        incarnation: Incarnation,
-        content: Arc<Content>,
-        checks: Arc<Findings>,
-    ) -> worker::WorkerConfig {
-        let group = |group| worker::GroupConfig {
-            shard: self.settings(group),
-            content: Arc::clone(&content),
-            checks: Arc::clone(&checks),
-        };
-        worker::WorkerConfig {
-            incarnation,
-            ingress: self.cluster.ingress.into(),
-            lan: self.lan_port(),
-            links: self.link_ports().collect(),
-            control_port: self.cluster.control_port,
-            commit: self.cluster.commit.into(),
-            protection: match self.cluster.encryption {
-                Encryption::Aes256Gcm => Protection::Sealed(self.keys.clone()),
-                Encryption::None => Protection::Checksum,
-            },
-            detection_timeout_us: self.member().stall_threshold_us(),
-            idle: self.profiles.lan.idle,
-            pending_log_bytes: worker::WorkerConfig::DEFAULT_PENDING_LOG_BYTES,
-            acceptor: Arc::default(),
-            flow_cache: None,
-            transfer_bytes_per_second: self.handover_bytes_per_second(),
-            queue_frames: worker::WorkerConfig::DEFAULT_QUEUE_FRAMES,
-            gate_frames: match self.node.host {
-                Some(_) => super::Host::GATE_FRAMES as usize,
-                None => worker::WorkerConfig::DEFAULT_GATE_FRAMES,
-            },
-            vmac: Mac(self.cluster.vmac.0),
-            split: self.cluster.layout().split,
-            groups: (0..self.cluster.groups).map(group).collect(),
+    /// Returns how the log is protected on the link.
+    pub fn protection(&self) -> Protection {
+        match self.cluster.encryption {
+            Encryption::Aes256Gcm => Protection::Sealed(self.keys.clone()),
+            Encryption::None => Protection::Checksum,
         }
     }
 
     /// Returns the state transfer rate per worker and group. They transfer concurrently, so they share the limit.
-    fn handover_bytes_per_second(&self) -> u64 {
+    pub fn handover_bytes_per_second(&self) -> u64 {
         let shares = self.node.cores.len().max(1) as u64 * u64::from(self.cluster.groups);
         u64::from(self.node.handover_mbit) * 1_000_000 / 8 / shares
     }
 
-    fn lan_port(&self) -> NetworkConfig {
+    pub fn lan_port(&self) -> NetworkConfig {
         let node = &self.node;
         let has_topology = !node.networks.is_empty() || !node.routes.is_empty();
         let peers = self.peers.iter().map(|peer| peer.lan.into());
@@ -277,7 +247,7 @@ impl NodeConfig {
         }
     }
 
-    fn link_ports(&self) -> impl Iterator<Item = NetworkConfig> {
+    pub fn link_ports(&self) -> impl Iterator<Item = NetworkConfig> {
         self.node.links.iter().enumerate().map(|(index, link)| {
             let peers = self.peers.iter().map(|peer| peer.links[index]);
             NetworkConfig {
@@ -288,7 +258,7 @@ impl NodeConfig {
     }
 }
 
-impl From<CommitSettings> for worker::ConfirmLimits {
+impl From<CommitSettings> for ConfirmLimits {
     fn from(commit: CommitSettings) -> Self {
         Self {
             // Each service's own commit rule determines which confirmations a packet waits for.
@@ -299,12 +269,12 @@ impl From<CommitSettings> for worker::ConfirmLimits {
     }
 }
 
-impl From<IngressSettings> for worker::Ingress {
+impl From<IngressSettings> for Ingress {
     fn from(ingress: IngressSettings) -> Self {
         match ingress {
             IngressSettings::Switch => Self::Switch,
             IngressSettings::Routed => Self::Routed,
-            IngressSettings::Flood { keep_ms, keep_frames } => Self::Flood(worker::FloodLimits {
+            IngressSettings::Flood { keep_ms, keep_frames } => Self::Flood(FloodLimits {
                 max_age_us: u64::from(keep_ms) * 1000,
                 frames: keep_frames as usize,
             }),

@@ -12,7 +12,7 @@ const TAP_DRIVER: &str = "net_tap";
 const MAX_DPDK_PORTS: usize = 32;
 const MAX_MEMBERS: usize = 8;
 /// The names of the link ports in the status, the metrics and the log.
-pub(super) const LINK_NAMES: [&str; replication::MAX_LINKS] = ["link", "link2"];
+pub(super) const LINK_NAMES: [&str; contract::MAX_LINKS] = ["link", "link2"];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]

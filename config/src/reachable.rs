@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use engine::addr::Addr;
 use engine::settings::PoolSettings;
-use worker::networks::Topology;
+use worker_config::Topology;
 
 use super::{Cluster, Node, addresses::is_host_address, checker::Checker, schema::PoolSection};
 

@@ -14,10 +14,12 @@ mod tls;
 mod typing;
 mod warnings;
 
+use contract::Incarnation;
 use controlplane::LogFormat;
 use engine::content::Content;
 use engine::settings::{AtLimit, CommitRule, Rate, ServiceLimits};
-use replication::{Incarnation, Protection};
+use replication::Protection;
+use worker_config::ConfirmLimits;
 
 use super::{
     ConfigError, IngressSettings, NodeConfig, Register,
@@ -32,10 +34,6 @@ const HTTP: &str = "name = \"web\"\nkind = \"http\"\nport = 80\nroot = \"/\"\n";
 fn with_tables(tables: &str) -> Result<NodeConfig, ConfigError> {
     let head = "[[cluster.service]]\nname = \"echo\"";
     with(head, &format!("{tables}\n{head}"))
-}
-
-fn worker_config(config: &NodeConfig) -> worker::WorkerConfig {
-    config.worker(Incarnation(1), Default::default(), Default::default())
 }
 
 /// Returns the manifest that is compared with a peer that has this log version.
@@ -148,8 +146,8 @@ fn dual_stack_lan_is_supported() {
         .replace("\"10.77.0.1/24\"", "[\"10.77.0.1/24\", \"fd77::1/64\"]\ngateway = \"fe80::1\"");
     let config = read(&text).unwrap();
     assert_eq!(config.cluster.vips.len(), 2);
-    let worker = worker_config(&config);
-    let hop = |text: &str| worker.lan.next_hop(text.parse().unwrap()).to_string();
+    let lan = config.lan_port();
+    let hop = |text: &str| lan.next_hop(text.parse().unwrap()).to_string();
     assert_eq!(hop("fd77::9"), "fd77::9");
     assert_eq!(hop("2001:db8::9"), "fe80::1");
     assert_eq!(hop("192.0.2.9"), "192.0.2.9");
@@ -174,7 +172,7 @@ fn lan_may_be_ipv6_only() {
 fn link_may_be_ipv6() {
     let text = GOOD.replace("10.78.0.1/24", "fd78::1/64").replace("10.78.0.2", "fd78::2");
     let config = read(&text).unwrap();
-    let link = worker_config(&config).links.remove(0);
+    let link = config.link_ports().next().unwrap();
     assert_eq!((link.addresses.len(), link.peers[0]), (1, "fd78::2".parse().unwrap()));
     let message = read(&text.replace("\"fd78::2\"", "\"10.78.0.2\"")).unwrap_err().to_string();
     assert_contains(&message, &["peer.link", "10.78.0.2 is not in the network", "fd78::1/64"]);
@@ -197,11 +195,10 @@ fn each_vip_version_needs_a_node_address() {
 #[test]
 fn commit_rule_and_limits_are_validated() {
     let with = |keys: &str| with_tables(&format!("[cluster.commit]\n{keys}"));
-    let worker = |config| worker_config(&config).commit;
-    assert_eq!(worker(read(GOOD).unwrap()), worker::ConfirmLimits::default());
+    let worker = |config: NodeConfig| ConfirmLimits::from(config.cluster.commit);
+    assert_eq!(worker(read(GOOD).unwrap()), ConfirmLimits::default());
     let keys = "rule = \"none\"\nconfirm_bytes = 1000\nconfirm_delay_us = 7";
-    let expected =
-        worker::ConfirmLimits { waits: false, confirm_every_bytes: 1000, confirm_delay_us: 7 };
+    let expected = ConfirmLimits { waits: false, confirm_every_bytes: 1000, confirm_delay_us: 7 };
     assert_eq!(worker(with(keys).unwrap()), expected);
     for (keys, key) in [
         ("rule = \"some\"", "cluster.commit.rule"),
@@ -272,8 +269,8 @@ fn majority_rule_is_set_per_service_or_by_default() {
         some.manifest().digest(),
         "the commit rule must be in the manifest"
     );
-    let worker = worker_config(&read("quorum", ""));
-    assert!(worker.commit.waits, "packets must wait as each service's rule requires");
+    let limits = ConfirmLimits::from(read("quorum", "").cluster.commit);
+    assert!(limits.waits, "packets must wait as each service's rule requires");
 }
 
 /// Parses the base configuration with an additional peer for each node number in `more`.
@@ -306,9 +303,9 @@ fn cluster_may_have_more_than_two_nodes() {
     assert_eq!((raft.others.len(), &raft.witness), (2, &None));
     let identity = config.identity(Incarnation(1), &Content::default()).unwrap();
     assert_eq!(identity.peers.iter().map(|name| name.as_str()).collect::<Vec<_>>(), ["b", "c"]);
-    let worker = worker_config(&config);
-    assert_eq!((worker.lan.peers.len(), worker.links[0].peers.len()), (2, 2));
-    assert_eq!(worker.links[0].peers[1], "10.78.0.3".parse().unwrap());
+    let link = config.link_ports().next().unwrap();
+    assert_eq!((config.lan_port().peers.len(), link.peers.len()), (2, 2));
+    assert_eq!(link.peers[1], "10.78.0.3".parse().unwrap());
 }
 
 #[test]
@@ -379,7 +376,7 @@ fn manifest_has_shared_settings_but_not_the_secret() {
 
 #[test]
 fn log_is_encrypted_by_default() {
-    let protection = |config| worker_config(&config).protection;
+    let protection = |config: NodeConfig| config.protection();
     assert!(matches!(protection(read(GOOD).unwrap()), Protection::Sealed(_)));
     let off = with("vip =", "encryption = \"none\"\nvip =").unwrap();
     assert_eq!(protection(off), Protection::Checksum);
@@ -519,7 +516,7 @@ fn second_link_has_its_own_port_and_addresses() {
     let config = with_links(SECOND, PEER_LINKS).unwrap();
     assert_eq!(config.member().links, 2);
     assert_eq!((config.profiles.links.len(), config.node.links[1].mtu), (2, 8000));
-    let links = worker_config(&config).links;
+    let links = Vec::from_iter(config.link_ports());
     let seen: Vec<_> =
         links.iter().map(|link| (link.addresses[0].address, link.peers[0])).collect();
     let expected = [("10.78.0.1", "10.78.0.2"), ("10.80.0.1", "10.80.0.2")]

@@ -6,10 +6,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use contract::KeyRing;
 use engine::settings::{Ecn, PoolSettings, ServiceSettings, TcpConfig};
 use hw_profiles::Profile;
-use replication::KeyRing;
-use worker::checks::PoolCheck;
+use worker_config::PoolCheck;
 
 use super::{
     Cluster, CommitSettings, ContentRoot, Host, IngressSettings, KeySource, Lan, LinkSettings, Log,
@@ -563,7 +563,7 @@ fn links(
 }
 
 fn commit(section: &CommitSection, check: &mut Checker) -> Option<CommitSettings> {
-    let defaults = worker::ConfirmLimits::default();
+    let defaults = worker_config::ConfirmLimits::default();
     let rules = [("all", Rule::Swmu), ("majority", Rule::Quorum), ("none", Rule::None)];
     let aliases = [("swmu", Rule::Swmu), ("quorum", Rule::Quorum)];
     let word = section.rule.as_deref().unwrap_or("all");

@@ -15,10 +15,10 @@ pub const HOST_DIRECT: &str = "host_direct";
 /// The kinds of connections that a release with the same format versions may be unable to continue.
 pub const FEATURES: [&str; 2] = [TRANSPARENT, HOST_DIRECT];
 
-/// The log version: that of `worker`, unless overridden at build time. An override makes the log incompatible with
+/// The log version: the usual one, unless it is overridden at build time. An override makes the log incompatible with
 /// other builds, as a future release's might be, which is useful for testing upgrades.
 const LOG_VERSION: u16 = match option_env!("HOLDFAST_LOG_VERSION") {
-    None => worker::LOG_VERSION,
+    None => contract::LOG_VERSION,
     Some(text) => match u16::from_str_radix(text, 10) {
         Ok(version) => version,
         Err(_) => panic!("invalid HOLDFAST_LOG_VERSION: expected a number from 0 to 65535"),

@@ -4,6 +4,9 @@ use std::fmt;
 
 use crate::ids::{BatchNumber, Epoch, Incarnation, Link, MAX_PEERS, PeerIndex};
 
+/// The log format version. Nodes with different versions cannot follow each other's logs. It must be incremented whenever
+/// a record body or its effect on a shard changes, unless a new [`LOG_REVISION`] makes the change optional.
+pub const LOG_VERSION: u16 = 7;
 /// Counts the additions to the current log version. A primary writes a newer record only if all of its partners can apply
 /// it, so nodes of different revisions remain in sync.
 pub const LOG_REVISION: u8 = 3;

@@ -6,6 +6,7 @@ use std::io;
 use std::net::Ipv6Addr;
 use std::path::Path;
 
+use contract::{Address, Epoch, Incarnation, KeyRing};
 use controlplane::message::{Body, ManifestKind, Message};
 use controlplane::{NodeId, NodeName};
 use engine::addr::{Addr, Endpoint, Flow};
@@ -19,10 +20,9 @@ use fuzz::engine::action::{Action, Kind};
 use fuzz::forwarding::{CLIENT, CLIENT_V6, VIP, VIP_V6};
 use fuzz::packets::{Segment, fix, icmpv6_header};
 use fuzz::{link, node, snapshot};
-use replication::Address;
+use replication::RecordKind;
 use replication::frame::{self, Confirm, Data, Gap};
 use replication::record::header;
-use replication::{Epoch, Incarnation, KeyRing, RecordKind};
 
 fn main() -> io::Result<()> {
     frames()?;

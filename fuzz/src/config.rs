@@ -2,11 +2,10 @@
 //! setup.
 
 use std::path::Path;
-use std::sync::Arc;
 
+use contract::Incarnation;
 use engine::addr::Addr;
 use engine::content::Content;
-use replication::Incarnation;
 
 /// The input length limit. Longer inputs add no coverage.
 const MAX_BYTES: usize = 16_384;
@@ -40,24 +39,24 @@ fn node_file(text: &str) {
         );
     }
     assert_eq!(config.member().validate(), Ok(()));
-    let content = Arc::new(Content::default());
+    let content = Content::default();
     let identity = config
         .identity(Incarnation(1), &content)
         .expect("the accepted configuration has invalid node names");
     assert!(!identity.config.text().contains(SECRET), "the manifest leaks the secret");
     assert!(shard.vips.len() <= worker::MAX_VIPS, "the accepted configuration has too many VIPs");
-    let worker = config.worker(Incarnation(1), content, Default::default());
-    let links = || worker.links.iter();
+    let (lan, links) = (config.lan_port(), Vec::from_iter(config.link_ports()));
+    let links = || links.iter();
     assert!(
         (1..=2).contains(&links().count()),
         "the accepted configuration must have one or two links"
     );
-    for own in worker.lan.addresses.iter().chain(links().flat_map(|link| &link.addresses)) {
+    for own in lan.addresses.iter().chain(links().flat_map(|link| &link.addresses)) {
         assert!(own.prefix_len <= if own.address.is_ipv4() { 32 } else { 128 });
     }
-    let mut on_lan = shard.vips.iter().chain(&worker.lan.peers);
+    let mut on_lan = shard.vips.iter().chain(&lan.peers);
     assert!(
-        on_lan.all(|address| worker.lan.own_address_for(*address).is_some()),
+        on_lan.all(|address| lan.own_address_for(*address).is_some()),
         "a VIP or peer has no matching local LAN address"
     );
     for link in links() {

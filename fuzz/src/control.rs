@@ -1,6 +1,7 @@
 //! Fuzzes control messages, authentic or not, and a member that receives them. Decoding and encoding must round-trip.
 
 use arbitrary::Arbitrary;
+use contract::{Epoch, Incarnation, KeyRing, LanResponses, Link, Path, Report};
 use controlplane::NodeState;
 use controlplane::fields::{Fields, RestartStage, Version};
 use controlplane::message::{
@@ -9,7 +10,6 @@ use controlplane::message::{
 use controlplane::register::View;
 use controlplane::status::LanState;
 use controlplane::{Identity, Manifest, MemberConfig, Node, NodeId, NodeName, RoleCommand};
-use replication::{Epoch, Incarnation, KeyRing, LanResponses, Link, Path, Report};
 
 use crate::input::decode_fixed;
 
@@ -93,7 +93,7 @@ fn member() -> Node {
         content: Manifest::new(""),
         source: Some(Manifest::new("x = 1")),
         log_version: 7,
-        log_revision: replication::LOG_REVISION,
+        log_revision: contract::LOG_REVISION,
         link_version: 3,
         snapshot_version: 6,
         workers: 2,
@@ -237,7 +237,7 @@ fn heartbeat(action: &Action, now_us: u64) -> Heartbeat {
             version: Version { generation: epoch, is_edit: bit(1) },
             restart: [RestartStage::None, RestartStage::Queued, RestartStage::Restarting]
                 [usize::from(action.view % 3)],
-            log_revision: replication::LOG_REVISION,
+            log_revision: contract::LOG_REVISION,
             ..Fields::default()
         }),
         view: View {

@@ -6,14 +6,11 @@
 use std::collections::VecDeque;
 
 use arbitrary::Arbitrary;
-use replication::Address;
+use contract::{Address, BatchNumber, Epoch, Incarnation, KeyRing};
 use replication::frame::{self, Confirm, Data, Gap};
 use replication::record::HEADER_BYTES;
 use replication::seal::Sealer;
-use replication::{
-    BatchNumber, Epoch, Incarnation, KeyRing, Nonces, Protection, ReceivedLog, RecordKind, Session,
-    SessionConfig,
-};
+use replication::{Nonces, Protection, ReceivedLog, RecordKind, Session, SessionConfig};
 
 use crate::input::decode_fixed;
 

@@ -5,6 +5,10 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::{Arc, Mutex};
 
 use arbitrary::{Arbitrary, Unstructured};
+use contract::{
+    Address, Directive, Epoch, GateMode, Incarnation, KeyRing, Link, MAX_PEERS, Path, PeerIndex,
+    PeerLog, Report, Role, Votes,
+};
 use engine::addr::{Addr, Endpoint};
 use engine::content::Content;
 use engine::seq::SeqNumber;
@@ -16,14 +20,10 @@ use engine::wire::segment::Segment as Parsed;
 use engine::wire::tcp::{Flags, Options};
 use engine::wire::{Checksums, arp, checksum, icmpv6, ipv4, ipv6, ndp, udp};
 use hw_profiles::{Idle, IdleStrategy};
-use replication::Address;
 use replication::frame::{self, Confirm, Data};
 use replication::record::header;
 use replication::seal::Sealer;
-use replication::{
-    Directive, Epoch, GateMode, Incarnation, KeyRing, Link, MAX_PEERS, Nonces, Path, PeerIndex,
-    PeerLog, Protection, RecordKind, Report, Role, Votes,
-};
+use replication::{Nonces, Protection, RecordKind};
 use worker::{
     AddressConfig, At, ConfirmLimits, ControlPlane, Ingress, MemoryNic, NetworkConfig, Query,
     Shares, Wire, WorkerConfig, Workers, build,
@@ -523,7 +523,7 @@ impl World {
             carries_state,
             votes: Votes::NONE,
             forward_secret: false,
-            revision: Some(replication::LOG_REVISION),
+            revision: Some(contract::LOG_REVISION),
         };
         let first = log(PEERS[0], bit(4), !bit(4) || bit(5));
         let second = log(PEERS[1], !bit(4), bit(5));

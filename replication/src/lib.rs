@@ -25,12 +25,6 @@ pub mod snapshot;
 pub mod tail;
 pub mod tap;
 
-pub use contract::{
-    Address, Announcer, ArpBudget, BatchNumber, Directive, Epoch, GateMode, Incarnation, KeyId,
-    KeyRing, KeyRingError, LOG_REVISION, LanResponses, Link, LinkSecret, LinkSecrets, MAX_GROUPS,
-    MAX_LINKS, MAX_PEERS, Majority, Mismatch, NeighborProbe, Outcomes, Path, PeerIndex, PeerLog,
-    ProbeCounts, Report, Role, Transfer, Votes, aead, keys, majority_of,
-};
 pub use gate::{Gate, GateCounters, GateQueue};
 pub use loans::{Loan, Loans, NO_LOANS};
 pub use progress::{Lsn, Progress, confirmed_by_all, held_by_majority};

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use contract::{Directive, LinkSecrets, MAX_GROUPS, Path, PeerIndex, Report};
 use controlplane::{Action, AnyRegister, CommandId, Event, Node};
 use crossbeam::channel::{Receiver, Sender, bounded};
 use engine::{addr::Addr, wire::ethernet::Mac};
-use replication::{Directive, LinkSecrets, MAX_GROUPS, Path, PeerIndex, Report};
 use worker::ControlPlane;
 
 use crate::HostPlane;

@@ -3,9 +3,9 @@
 use std::net::UdpSocket;
 use std::os::unix::net::UnixStream;
 
+use contract::{Directive, Path, PeerIndex, Report};
 use controlplane::{AnyRegister, Node};
 use host::LeaseClient;
-use replication::{Directive, Path, PeerIndex, Report};
 use rustix::net::{SendFlags, send};
 
 /// The heartbeat socket wakes no worker, because the same heartbeats arrive on the link. It is read at most this often.

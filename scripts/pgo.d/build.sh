@@ -8,7 +8,7 @@ OPTIMIZED=$PGO/release/holdfast
 
 # The crates of the packet path. The profile must yield hot functions in each of the first list.
 HOT_CRATES=(engine replication runner worker)
-PROFILED_CRATES=("${HOT_CRATES[@]}" dpdk fastpath)
+PROFILED_CRATES=("${HOT_CRATES[@]}" dpdk fastpath worker_config)
 
 # Makes the plain build, and discards all results if it has changed.
 prepare_builds() {

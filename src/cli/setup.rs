@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 use clap::Args;
-use replication::Incarnation;
+use contract::Incarnation;
 
 /// Write the configuration of a new pair
 ///

@@ -5,10 +5,10 @@ use std::{
     thread::{self, JoinHandle},
 };
 
+use contract::{GateMode, Role};
 use controlplane::Severity;
 use crossbeam::channel::{Receiver, Sender};
 use engine::settings::PoolSettings;
-use replication::{GateMode, Role};
 use worker::{Event, events::Origin};
 
 use super::{api::EventLog, limits};

@@ -6,8 +6,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+use contract::Incarnation;
 use controlplane::{FenceChannels, FenceRequest};
-use replication::Incarnation;
 use tracing::{error, info, warn};
 
 use super::command::{self, Outcome, POLL_INTERVAL};

@@ -33,6 +33,7 @@ mod rollout;
 mod shutdown;
 mod state_directory;
 pub mod supervisor;
+mod worker_settings;
 
 use std::{
     fs::File,
@@ -51,12 +52,12 @@ use admin::{AdminClient, AdminSocket};
 use anyhow::Context;
 use config::NodeConfig;
 use config::content_loader;
+use contract::Incarnation;
 use controlplane::{Action, AnyRegister, History, Outcome};
 use crossbeam::channel::Receiver;
 use dpdk::{Eal, Mbuf};
 use engine::{content::Content, shard::ConnectionEnd, wire::ethernet::Mac};
 use hw_profiles::Attach;
-use replication::Incarnation;
 use runner::{Control, PeerCommand, Request};
 use tracing::{info, warn};
 use worker::{Clock, DpdkNic, MonotonicClock, Shares, WakingSender, nic::tunnels::Tunnels};
@@ -453,7 +454,8 @@ fn build_dataplane(
     clock: MonotonicClock,
 ) -> anyhow::Result<Dataplane> {
     let findings = core.configs.findings(config);
-    let mut worker_config = config.worker(core.incarnation, Arc::clone(&core.content), findings);
+    let mut worker_config =
+        worker_settings::build(config, core.incarnation, Arc::clone(&core.content), findings);
     worker_config.vmac = Mac(ports.service_mac);
     worker_config.acceptor = Arc::clone(&core.configs.certificates.acceptor);
 

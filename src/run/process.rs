@@ -13,8 +13,8 @@ use std::{
 };
 
 use anyhow::Context;
+use contract::Incarnation;
 use dpdk::WipingAllocator;
-use replication::Incarnation;
 use rustix::process::{DumpableBehavior, Resource, Rlimit, set_dumpable_behavior, setrlimit};
 use signal_hook::{
     consts::{SIGHUP, SIGINT, SIGTERM, SIGUSR1, SIGUSR2},

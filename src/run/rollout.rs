@@ -12,10 +12,10 @@ use config::{
     changes::{self, Effect},
     content_loader,
 };
+use contract::Incarnation;
 use controlplane::{Action, History, PeerConfig, Target};
 use crossbeam::channel::{Receiver, RecvTimeoutError};
 use engine::content::Content;
-use replication::Incarnation;
 use tracing::{debug, info};
 
 use super::{

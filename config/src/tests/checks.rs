@@ -4,7 +4,7 @@ use std::path::Path;
 
 use engine::addr::Endpoint;
 use engine::settings::PoolSettings;
-use worker::checks::{Bytes, CheckKind, Trust};
+use worker_config::{Bytes, CheckKind, Trust};
 
 use super::super::{ConfigError, NodeConfig, checker::Checker, checks, schema::PoolSection};
 use super::relays::{backend_table, with_relay};

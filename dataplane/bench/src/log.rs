@@ -1,8 +1,8 @@
 //! Benchmarks the replication log in isolation. The primary appends and sends, and the backup receives and confirms.
 
+use contract::{BatchNumber, Epoch, Incarnation};
 use replication::{
-    BatchNumber, Epoch, Incarnation, Nonces, OutgoingFrame, Protection, ReceivedLog, RecordKind,
-    Session, SessionConfig,
+    Nonces, OutgoingFrame, Protection, ReceivedLog, RecordKind, Session, SessionConfig,
 };
 
 use crate::{LINK_MTU, Meter};

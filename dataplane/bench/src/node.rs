@@ -4,6 +4,10 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use contract::{
+    Directive, Epoch, GateMode, Incarnation, Link, MAX_PEERS, Path, PeerIndex, PeerLog, Report,
+    Role, Votes,
+};
 use crossbeam::channel::{TryRecvError, bounded, unbounded};
 use dpdk::Steering;
 use engine::addr::Addr;
@@ -16,10 +20,7 @@ use engine::wire::Checksums;
 use engine::wire::ethernet::{self, Mac};
 use engine::wire::segment::Segment;
 use hw_profiles::{Idle, IdleStrategy};
-use replication::{
-    Directive, Epoch, GateMode, Incarnation, Link, MAX_PEERS, Path, PeerIndex, PeerLog, Protection,
-    Report, Role, Votes,
-};
+use replication::Protection;
 use worker::nic::Frame;
 use worker::query::Summary;
 use worker::{
@@ -232,7 +233,7 @@ impl BenchNode {
             carries_state: false,
             votes: Votes::NONE,
             forward_secret: false,
-            revision: Some(replication::LOG_REVISION),
+            revision: Some(contract::LOG_REVISION),
         };
         let logs = [peer.map(Incarnation).map(log), None, None];
         let directive = Directive { epoch, role, logs, ..Directive::SPARE };

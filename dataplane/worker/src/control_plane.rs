@@ -1,8 +1,8 @@
 //! The worker's interface to the control plane, which determines the node's role.
 
+use contract::{Directive, LinkSecrets, MAX_PEERS, Path, PeerIndex, Report};
 use engine::addr::Addr;
 use engine::wire::ethernet::Mac;
-use replication::{Directive, LinkSecrets, MAX_PEERS, Path, PeerIndex, Report};
 
 /// Determines the node's role in each group. The main worker polls it in every iteration, so it must not block.
 pub trait ControlPlane {

@@ -1,6 +1,7 @@
 //! Events that workers send to the control thread for logging. They are passed by value over a bounded channel. If the
 //! channel is full, the event is dropped and counted, so the poll loop never blocks.
 
+use contract::{Directive, Epoch, Mismatch};
 use crossbeam::channel::{Receiver, Sender, TrySendError, bounded};
 use engine::addr::Addr;
 use engine::settings::Settings;
@@ -8,7 +9,6 @@ use engine::shard::{ConnectionEnd, Refusal};
 use engine::snapshot::SnapshotError;
 use engine::wire::ethernet::Mac;
 use replication::snapshot::SnapshotRejected;
-use replication::{Directive, Epoch, Mismatch};
 
 use crate::checks::Fault;
 

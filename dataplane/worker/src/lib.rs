@@ -25,7 +25,6 @@ mod group;
 mod idle;
 pub mod io;
 pub mod latency;
-mod layout;
 mod loaded_settings;
 mod mailbox;
 mod monitor;
@@ -38,26 +37,25 @@ pub mod worker;
 
 pub use build::{BuildError, Shares, Workers, build, build_on, spawn};
 pub use clock::{At, Clock, MonotonicClock};
-pub use config::{
-    AddressConfig, ConfirmLimits, FloodLimits, GroupConfig, Ingress, NetworkConfig, WorkerConfig,
-};
+pub use config::{GroupConfig, WorkerConfig};
 pub use control_plane::ControlPlane;
 pub use counters::{Counter, Counters};
 pub use events::Event;
 pub use group::Group;
 pub use idle::waker::{Waker, WakingSender};
-pub use io::classify::MAX_VIPS;
 pub use io::conflict::ConflictingHost;
 pub use io::frames;
 pub use io::loss::FrameLoss;
 pub use io::port::LINK_HASH_MODULUS;
-pub use layout::{Layout, PORTS_PER_GROUP, Split};
 pub use loaded_settings::LoadedSettings;
 #[cfg(feature = "dpdk")]
 pub use nic::dpdk::DpdkNic;
 pub use nic::memory::{MemoryNic, Wire};
 pub use nic::{Frame, Nic, Offloads, RxChecksum, TxChecksum};
 pub use query::Query;
-pub use replica::input::LOG_VERSION;
 pub use replica::primary::backlog::BUFFERS_PER_BACKLOG;
 pub use worker::{LoopOutcome, Wait, Worker};
+pub use worker_config::{
+    AddressConfig, ConfirmLimits, FloodLimits, Ingress, Layout, MAX_VIPS, NetworkConfig,
+    PORTS_PER_GROUP, Split,
+};

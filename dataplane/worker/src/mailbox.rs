@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64};
 
+use contract::{Directive, Epoch, LinkSecrets, MAX_PEERS, Mismatch};
 use crossbeam::utils::CachePadded;
 use engine::hash::Division;
 use engine::shard::Shard;
-use replication::{Directive, Epoch, LinkSecrets, MAX_PEERS, Mismatch};
 use triple_buffer::{Input, Output, triple_buffer};
 
 use crate::remembered::RememberedShards;

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use arrayvec::ArrayVec;
+use contract::{Directive, KeyRing, MAX_LINKS, MAX_PEERS, PeerIndex};
 use crossbeam::channel::{Receiver, Sender, bounded};
 use engine::addr::{Addr, Endpoint, Flow};
 use engine::counters::Stats;
@@ -18,9 +19,7 @@ use engine::shard::{
 };
 use engine::tcp::State;
 use engine::tls::{Details, TlsCounts};
-use replication::{
-    Directive, GateCounters, KeyRing, MAX_LINKS, MAX_PEERS, PeerIndex, SessionCounters,
-};
+use replication::{GateCounters, SessionCounters};
 
 use crate::capture::Tap;
 use crate::checks::Finding;

@@ -10,7 +10,7 @@ pub use ecmp::Ecmp;
 pub use line::{Burst, Conditions, Delivery, Line};
 pub use router::Router;
 
-use replication::Link;
+use contract::Link;
 
 use crate::coverage::Coverage;
 use crate::node;

@@ -5,11 +5,11 @@ use std::collections::VecDeque;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use contract::{Directive, Role};
 use engine::wire::ethernet::Mac;
 use host::claim::{Frame, Message, Neighbor, Site, VipClaim};
 use host::{Lease, Peers, Plan, Request, Routes, Status};
 use random::Random;
-use replication::{Directive, Role};
 
 const INTERFACE: u32 = 1;
 const GATEWAY: Neighbor = (INTERFACE, address(1));

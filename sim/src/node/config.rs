@@ -2,15 +2,16 @@
 
 use std::sync::Arc;
 
+use contract::{Incarnation, KeyRing, LOG_VERSION};
 use controlplane::{Identity, Manifest, MemberConfig, NodeName};
 use crossbeam::channel::Sender;
 use engine::settings::{Settings, TlsSettings};
 use engine::shard::SNAPSHOT_VERSION;
 use handshake::{Acceptor, Service, ServiceSettings};
-use replication::{Incarnation, KeyRing, Protection, frame};
+use replication::{Protection, frame};
 use worker::checks::{CommandJob, Findings};
 use worker::networks::{Attachment, Network, Topology};
-use worker::{AddressConfig, Ingress, LOG_VERSION, NetworkConfig, WorkerConfig};
+use worker::{AddressConfig, Ingress, NetworkConfig, WorkerConfig};
 
 use super::NAMES;
 use crate::crypto;

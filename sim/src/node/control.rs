@@ -4,10 +4,10 @@ use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::rc::Rc;
 
+use contract::{Directive, LinkSecrets, Path, PeerIndex, Report};
 use controlplane::{Action, AnyRegister, Event, Node, View};
 use crossbeam::channel::Receiver;
 use host::LeaseClient;
-use replication::{Directive, LinkSecrets, Path, PeerIndex, Report};
 use worker::ControlPlane;
 
 use super::Process;

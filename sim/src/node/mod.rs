@@ -18,12 +18,12 @@ use std::cell::{OnceCell, Ref};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use contract::{Directive, Incarnation, Link, MAX_GROUPS, Role};
 use controlplane::{AnyRegister, History, Node, View};
 use crossbeam::channel::{Receiver, Sender, TryRecvError, bounded, unbounded};
 use engine::shard::{ServerOrder, ServiceUse, Shard};
 use engine::wire::ethernet::Mac;
 use handshake::Acceptor;
-use replication::{Directive, Incarnation, Link, MAX_GROUPS, Role};
 use worker::checks::CommandJob;
 use worker::query::{ListCursor, StickyRequest, Summary};
 use worker::{Clock, Event, Group, Query, Shares, Worker, build};

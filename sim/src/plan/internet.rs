@@ -5,8 +5,8 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
+use contract::MAX_LINKS;
 use engine::addr::Addr;
-use replication::MAX_LINKS;
 
 use super::relays::{MAX_BACKENDS, MAX_POOLS};
 use super::{Fault, HostPlan, MAX_NODES, NODES, Plan, Stack, TimedFault, networks};
@@ -75,7 +75,7 @@ impl Version {
 #[must_use]
 pub fn is_vip(address: IpAddr) -> bool {
     let version = if address.is_ipv4() { Version::V4 } else { Version::V6 };
-    (0..replication::MAX_GROUPS as u8).any(|nth| version.nth_vip(nth) == address)
+    (0..contract::MAX_GROUPS as u8).any(|nth| version.nth_vip(nth) == address)
         || networks::vip(version) == address
 }
 

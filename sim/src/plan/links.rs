@@ -1,6 +1,6 @@
 //! Generates a second replication link, and faults on either link.
 
-use replication::Link;
+use contract::Link;
 
 use super::{Fault, Plan, TimedFault};
 use crate::net::{Conditions, Direction, Station};

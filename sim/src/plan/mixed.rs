@@ -1,7 +1,7 @@
 //! Generates worlds that combine all features. Each feature is drawn independently, unless the product rejects the
 //! combination.
 
-use replication::Link;
+use contract::Link;
 
 use super::{
     Fault, FencePlan, Level, Plan, Register, divergence, groups, offload, relays, reload, replay,

@@ -1,7 +1,7 @@
 //! Generates rolling upgrades and rollbacks between releases that share a log.
 
+use contract::LOG_REVISION;
 use random::Random;
-use replication::LOG_REVISION;
 
 use super::changes::can_change;
 use super::{Fault, Level, Plan};

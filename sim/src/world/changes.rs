@@ -1,7 +1,7 @@
 //! Edits the nodes' files, executes the actions of their rollouts, and checks the outcome of configuration changes.
 
+use contract::Role;
 use controlplane::{Action, Event, FileStamp, History, Origin, Target};
-use replication::Role;
 
 use super::record::Impact;
 use super::{CheckResult, World};

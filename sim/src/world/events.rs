@@ -1,8 +1,8 @@
 //! Counts and checks the events that nodes report. A reported event never excuses a failure.
 
+use contract::{GateMode, Role};
 use controlplane::Event as Decision;
 use controlplane::events::{Removal, Suspicion};
-use replication::{GateMode, Role};
 use worker::Event;
 
 use super::{CheckResult, World};

@@ -1,6 +1,6 @@
 //! Injects faults, and ends them.
 
-use replication::Role;
+use contract::Role;
 
 use super::record::Impact;
 use super::register::{FenceEvent, Registers};

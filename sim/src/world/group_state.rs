@@ -12,8 +12,8 @@
 //!
 //! Once a group has an excuse, its connections are no longer checked. Other groups are unaffected.
 
+use contract::{GateMode, Incarnation, Role, majority_of};
 use controlplane::{NodeId, View};
-use replication::{GateMode, Incarnation, Role, majority_of};
 use worker::Split;
 
 use super::excuse::Excuse;

@@ -1,7 +1,7 @@
 //! Replaces machines, and checks the move of a pair to a witness and the promise of `status --check`.
 
+use contract::Role;
 use controlplane::fitness::PathResults;
-use replication::Role;
 
 use super::record::Impact;
 use super::register::Registers;

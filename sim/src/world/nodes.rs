@@ -1,7 +1,7 @@
 //! Starts and kills nodes.
 
+use contract::{GateMode, Incarnation, Role};
 use controlplane::History;
-use replication::{GateMode, Incarnation, Role};
 
 use super::record::Impact;
 use super::register::pair_registers;

@@ -1,7 +1,7 @@
 //! Checks that if any node crashed now, the other nodes could reproduce everything that clients have received.
 
+use contract::{GateMode, Role, majority_of};
 use engine::addr::Flow;
-use replication::{GateMode, Role, majority_of};
 
 use super::{CheckResult, World};
 use crate::check::Promise;

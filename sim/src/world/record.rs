@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use replication::{Incarnation, Link};
+use contract::{Incarnation, Link};
 
 use crate::net::{Direction, LineId, Station};
 use crate::plan::{Fault, Incident};

@@ -1,8 +1,8 @@
 //! Checks that a cluster with mixed releases runs the latest step that all of its members have. The simulated releases
 //! share their code, so a shard with too high a revision would not diverge here, as it would in reality.
 
+use contract::{LOG_REVISION, Role};
 use engine::shard::Shard;
-use replication::{LOG_REVISION, Role};
 
 use super::{CheckResult, World};
 

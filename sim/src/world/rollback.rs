@@ -1,7 +1,7 @@
 //! Runs `holdfast reload --force` with a node's first file, and checks that the rollback lasts.
 
+use contract::Role;
 use controlplane::{FileStamp, History, Origin, Outcome};
-use replication::Role;
 
 use super::{CheckResult, World};
 use crate::node::Reply;

@@ -1,6 +1,6 @@
 //! One simulation step: delivers frames, runs the nodes and hosts, and passes their output to the checkers.
 
-use replication::{Directive, Epoch, Role};
+use contract::{Directive, Epoch, Role};
 
 use super::record::Impact;
 use super::{CheckResult, World};

@@ -4,12 +4,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use config::{Cluster, NodeConfig};
+use contract::Outcomes;
 use controlplane::fitness::clients::{Client, Sample, Survey};
 use controlplane::fitness::rounds::{Round, Rounds};
 use engine::addr::{Endpoint, Flow};
 use engine::settings::{PoolSettings, ServiceKind};
 use host::{PathProber, Targets};
-use replication::Outcomes;
 use worker::query::TrafficSample;
 
 use crate::run::api::{ClientCursor, Sources};

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use rtrb::{Consumer, Producer, RingBuffer};
 
 use crate::counters::Counter;
-use crate::networks::{Heading, LAN, Topology};
+use crate::networks::{self, Heading, LAN, Topology};
 use crate::nic::{BURST, Frame};
 
 use condition::{Condition, Selection};
@@ -159,7 +159,7 @@ impl Tap {
         let Some(topology) = &self.topology else { return LAN };
         let heading =
             if direction == Direction::Sent { Heading::Outbound } else { Heading::Inbound };
-        topology.network_of(frame, heading).unwrap_or(LAN)
+        networks::network_of(topology, frame, heading).unwrap_or(LAN)
     }
 
     fn put(&mut self, direction: Direction, frame: &[u8], dropped: Option<Counter>) {

@@ -13,11 +13,11 @@ use engine::settings::{BackendConfig, PoolSettings, ProxyHeader};
 use engine::wire::proxy;
 
 use super::command::CommandJob;
-use super::config::{CheckKind, PoolCheck};
 use super::health::Health;
 use super::https::TlsThread;
 use super::marks::{Mark, Marks};
 use super::prober::FIRST_ROUND_US;
+use super::{CheckKind, PoolCheck};
 
 /// The first local port used for checks: the start of the dynamic port range (RFC 6335 6).
 pub(super) const FIRST_PORT: u16 = 49_152;

@@ -2,7 +2,7 @@
 
 use engine::shard::MAX_EXCUSED_US;
 
-use super::config::PoolCheck;
+use super::PoolCheck;
 use super::fault::Fault;
 
 /// A backend is erratic if a new result lasts for no more than this number of checks.

@@ -14,9 +14,9 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, ClientConnection, DigitallySignedStruct, Error, SignatureScheme};
 use tracing::warn;
 
-use super::config::{CheckKind, PoolCheck, Trust};
 use super::dialog::MAX_RESPONSE_LEN;
 use super::fault::{Excerpt, Fault};
+use super::{CheckKind, PoolCheck, Trust};
 
 /// Maximum number of received bytes buffered in a session. This equals the connection's receive buffer size.
 const MAX_RECEIVED: usize = 2 * MAX_RESPONSE_LEN;

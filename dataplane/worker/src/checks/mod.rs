@@ -1,10 +1,8 @@
 //! Sans-I/O health checks of relay backends. `prober` opens the connections, `dialog` implements the protocols, and
 //! `findings` shares the results among workers. The worker's `monitor` module drives the checks.
 
-mod authorities;
 pub(crate) mod bitmap;
 mod command;
-mod config;
 mod dialog;
 mod fault;
 mod findings;
@@ -16,12 +14,11 @@ mod prober;
 #[cfg(test)]
 mod tests;
 
-pub use authorities::Authorities;
 pub use command::CommandJob;
-pub use config::{Bytes, CheckKind, PoolCheck, Trust};
 pub use fault::{Excerpt, Fault};
 pub use findings::Findings;
 pub use https::NoVerification;
 pub use marks::{Mark, Marks};
 pub use prober::Finding;
 pub(crate) use prober::Prober;
+pub use worker_config::{Authorities, Bytes, CheckKind, PoolCheck, Trust};

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use contract::Outcomes;
 use engine::addr::{Addr, Endpoint};
 use engine::content::Content;
 use engine::egress::Egress;
@@ -12,16 +13,15 @@ use engine::settings::{ServiceKind, ServiceSettings, SettingsBuilder, TcpConfig}
 use engine::shard::{ConnectError, ConnectionId, End, Ready, Shard};
 use engine::time::Instant;
 use engine::wire::segment::Segment;
-use replication::Outcomes;
 
 use super::command::CommandJobs;
-use super::config::{CheckKind, PoolCheck};
 use super::dialog::{self, MAX_RESPONSE_LEN, Verdict};
 use super::fault::{Excerpt, Fault};
 use super::findings::{FIRST_PORT, Findings, PORTS};
 use super::health::Health;
 use super::https::{Session, TlsJobs};
-use crate::config::NetworkConfig;
+use super::{CheckKind, PoolCheck};
+use crate::NetworkConfig;
 
 /// Initial shard time. The offset ensures that a timestamp of zero is well in the past.
 const ORIGIN_US: u64 = 1_000_000;

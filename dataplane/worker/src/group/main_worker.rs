@@ -1,7 +1,7 @@
 //! The duties of the main worker (worker 0). In each iteration it passes the merged report of all workers to the
 //! control plane and publishes the resulting directive.
 
-use replication::{GateMode, Path, Report, Role, Transfer};
+use contract::{GateMode, Path, Report, Role, Transfer};
 
 use crate::clock::NS_PER_US;
 use crate::control_plane::ControlPlane;
@@ -30,7 +30,7 @@ impl MainWorker {
         control_plane: &mut impl ControlPlane,
         replica: &mut Replica<N>,
         io: &mut Io<N>,
-    ) -> replication::Directive {
+    ) -> contract::Directive {
         replica.check_flooding(now_us, io);
         if let Some((address, mac)) = control_plane.take_conflict() {
             io.handle_claim(&mut replica.ownership, now_us, address, mac);

@@ -8,8 +8,8 @@ mod receive;
 
 use std::sync::Arc;
 
+use contract::Directive;
 use crossbeam::channel::Receiver;
-use replication::Directive;
 
 use crate::control_plane::ControlPlane;
 use crate::io::{Io, MAIN_WORKER};

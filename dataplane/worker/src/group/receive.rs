@@ -1,11 +1,11 @@
 //! Dispatches each received frame to the component that handles it.
 
 use arrayvec::ArrayVec;
+use contract::Path;
 use engine::addr::Addr;
 use engine::shard::{Place, Shard};
 use engine::wire::ethernet;
 use engine::wire::plain::Plain;
-use replication::Path;
 
 use crate::io::classify::{Class, classify, common_case_segment, is_for_service};
 use crate::io::port::is_addressed_to;

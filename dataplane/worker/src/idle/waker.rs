@@ -6,8 +6,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arrayvec::ArrayVec;
+use contract::MAX_LINKS;
 use crossbeam::channel::{SendTimeoutError, Sender, TrySendError};
-use replication::MAX_LINKS;
 use rustix::event::{EventfdFlags, PollFd, PollFlags, Timespec, eventfd, poll};
 
 use crate::networks::MAX_NETWORKS;

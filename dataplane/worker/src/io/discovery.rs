@@ -8,11 +8,11 @@
 use std::net::Ipv6Addr;
 
 use arrayvec::ArrayVec;
+use contract::Path;
 use engine::addr::Addr;
 use engine::wire::ethernet::{ETHERTYPE_IPV6, Mac};
 use engine::wire::ndp::{Advertisement, Message, Solicitation};
 use engine::wire::{ipv6, mld};
-use replication::Path;
 
 use super::rings::Handoff;
 use super::{Io, Ownership};

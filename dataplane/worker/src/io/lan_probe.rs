@@ -3,8 +3,8 @@
 //! Only replies to these probes count, because they prove that both directions work. No probes are sent in normal
 //! operation. `controlplane/src/member/lan.rs` acts on the result.
 
+use contract::{ArpBudget, LanResponses, NeighborProbe, ProbeCounts};
 use engine::addr::Addr;
-use replication::{ArpBudget, LanResponses, NeighborProbe, ProbeCounts};
 
 /// The interval after an unanswered probe, as far as the [`ArpBudget`] allows.
 const FAST_INTERVAL_US: u64 = 10_000;

@@ -24,9 +24,9 @@ mod unmatched;
 use std::sync::Arc;
 
 use arrayvec::ArrayVec;
+use contract::{Link, MAX_LINKS, Path, PeerIndex};
 use engine::addr::Addr;
 use engine::wire::ethernet::Mac;
-use replication::{Link, MAX_LINKS, Path, PeerIndex};
 
 use crate::config::WorkerConfig;
 use crate::counters::Counters;

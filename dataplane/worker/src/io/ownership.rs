@@ -1,18 +1,18 @@
 //! A group's VIP ownership on the service LAN: its MAC addresses, and whether this worker may send for it.
 
 use arrayvec::ArrayVec;
+use contract::Announcer;
 use engine::addr::Addr;
 use engine::wire::ethernet::Mac;
-use replication::Announcer;
 
 use crate::events::Event;
 use crate::networks::LAN;
 use crate::nic::Nic;
 
-use super::classify::MAX_VIPS;
 use super::conflict::Conflict;
 use super::rings::Handoff;
 use super::{Io, MAIN_WORKER, Ports};
+use crate::MAX_VIPS;
 
 /// Period after a claim in which announcements correct a switch that has learned the VMAC instead of flooding.
 const RELEARN_PERIOD_US: u64 = 1_000_000;

@@ -13,14 +13,14 @@ mod tags;
 use std::collections::VecDeque;
 
 use arrayvec::ArrayVec;
+use contract::MAX_PEERS;
 use engine::addr::Addr;
 use engine::egress::Outgoing;
 use engine::wire::ethernet::{self, Mac};
 use engine::wire::{arp, ipv4, ipv6};
-use replication::MAX_PEERS;
 
+use crate::NetworkConfig;
 use crate::capture::{Direction, Tap};
-use crate::config::NetworkConfig;
 use crate::counters::{Counter, Counters};
 
 use super::classify::Local;

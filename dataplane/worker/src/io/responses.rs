@@ -6,12 +6,12 @@
 
 use std::ops::Range;
 
+use contract::Path;
 use engine::settings::PoolSettings;
 use engine::wire::arp::{Operation, Packet};
 use engine::wire::ethernet::{self, Mac};
 use engine::wire::segment::{self, Segment};
 use engine::wire::{Checksums, icmpv4, icmpv6};
-use replication::Path;
 
 use crate::counters::Counters;
 

@@ -1,9 +1,9 @@
 //! Bounded single-producer, single-consumer rings for handing frames off between workers. There is one ring for each
 //! ordered pair of workers.
 
+use contract::Path;
 use engine::addr::Addr;
 use engine::wire::ethernet::Mac;
-use replication::Path;
 use rtrb::{Consumer, Producer, PushError, RingBuffer};
 
 const RING_CAPACITY: usize = 1024;
@@ -123,7 +123,7 @@ mod tests {
     #[test]
     fn full_ring_returns_the_handoff() {
         let mut mesh: Vec<Rings<usize>> = Rings::mesh(2);
-        let handoff = |n| Handoff::Transmit(Path::Link(replication::Link::First), n);
+        let handoff = |n| Handoff::Transmit(Path::Link(contract::Link::First), n);
         for n in 0..RING_CAPACITY {
             mesh[0].send(1, handoff(n)).unwrap();
         }

@@ -8,7 +8,7 @@ use engine::wire::plain::Plain;
 use engine::wire::segment::Segment;
 use engine::wire::{Checksums, ethernet, ndp};
 
-use crate::layout::Split;
+use crate::Split;
 use crate::nic::RxChecksum;
 
 use super::classify::{Class, Local, classify};

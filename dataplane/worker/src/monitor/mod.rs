@@ -11,12 +11,12 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use arrayvec::ArrayVec;
+use contract::{Outcomes, Path};
 use engine::addr::{Addr, Flow};
 use engine::shard::Shard;
 use engine::wire::Checksums;
 use engine::wire::ethernet;
 use engine::wire::segment::Segment;
-use replication::{Outcomes, Path};
 
 use crate::checks::{Finding, Findings, Prober};
 use crate::config::WorkerConfig;
@@ -44,7 +44,7 @@ pub(crate) struct Monitor<F> {
     first_results_deadline_us: Option<u64>,
 }
 
-/// The part of a [`Report`](replication::Report) that concerns the health checks.
+/// The part of a [`Report`](contract::Report) that concerns the health checks.
 #[derive(Clone, Copy)]
 pub(crate) struct CheckSummary {
     pub outcomes: Outcomes,

@@ -4,6 +4,7 @@ use engine::addr::Addr;
 use engine::wire::ethernet::{self, ETHERTYPE_ARP, ETHERTYPE_IPV4, ETHERTYPE_IPV6};
 use engine::wire::icmp_error::IcmpError;
 use engine::wire::{self, arp, icmpv6, ipv4, ipv6};
+use worker_config::{LAN, Topology};
 
 use crate::io::steer::destination_of;
 
@@ -105,4 +106,24 @@ fn of_ndp(packet: &ipv6::Packet<'_>) -> Option<[Addr; 2]> {
     let source = packet.header.source;
     let is_anywhere = source.is_unspecified() || source.is_unicast_link_local();
     Some([if is_anywhere { target } else { source.into() }, target])
+}
+
+/// Returns the network on which an untagged frame may arrive or leave, if there is one.
+#[inline]
+pub(crate) fn network_of(topology: &Topology, frame: &[u8], heading: Heading) -> Option<usize> {
+    let Some(Ends { kind, near, far }) = Ends::of(frame, heading) else { return Some(LAN) };
+    let network = match (kind, topology.network_of_local(near)) {
+        (Kind::Resolution, _) | (Kind::Other, None) => {
+            let network = topology.locate(near);
+            return (topology.locate(far) == network).then_some(network);
+        }
+        // The node uses a client's address toward a backend.
+        (Kind::Connection, None) => return Some(topology.locate(far)),
+        (_, Some(network)) => network,
+    };
+
+    // A request that cannot be answered is refused.
+    let has_route =
+        topology.gateway_of(network, far).is_some() || topology.next_hop_in(network, far).is_some();
+    has_route.then_some(network)
 }

@@ -10,9 +10,8 @@ mod multiplexer;
 mod probe;
 #[cfg(test)]
 mod tests;
-mod topology;
 
-pub(crate) use ends::Heading;
+pub(crate) use ends::{Heading, network_of};
 pub(crate) use multiplexer::Multiplexer;
 pub(crate) use probe::NetworkProbes;
-pub use topology::{Attachment, LAN, MAX_NETWORKS, Network, StaticRoute, Topology};
+pub use worker_config::{Attachment, LAN, MAX_NETWORKS, Network, StaticRoute, Topology};

@@ -6,6 +6,7 @@ use arrayvec::ArrayVec;
 use engine::wire::ethernet::{self, ETHERTYPE_IPV6, Mac};
 use engine::wire::{icmpv6, ipv6};
 
+use super::network_of;
 use super::{Attachment, Heading, LAN, MAX_NETWORKS, Topology};
 use crate::capture::Tap;
 use crate::counters::{Counter, Counters};
@@ -116,7 +117,7 @@ impl<N: Nic> Multiplexer<N> {
         // VLAN 0 only carries a priority (IEEE 802.1Q).
         let arrival = Attachment { nic, vlan: tag.filter(|vlan| *vlan != 0) };
         let networks = self.topology.networks();
-        let network = self.topology.network_of(frame.bytes(), Heading::Inbound);
+        let network = network_of(&self.topology, frame.bytes(), Heading::Inbound);
         if network.is_some_and(|network| networks[network].attachment == arrival) {
             return true;
         }
@@ -148,7 +149,7 @@ impl<N: Nic> Multiplexer<N> {
     fn attachment_of(&self, frame: &[u8]) -> Option<Attachment> {
         let is_passed_on = self.peer.is_some_and(|peer| frame.starts_with(&peer.0));
         let heading = if is_passed_on { Heading::Inbound } else { Heading::Outbound };
-        let network = self.topology.network_of(frame, heading)?;
+        let network = network_of(&self.topology, frame, heading)?;
         Some(self.topology.networks()[network].attachment)
     }
 

@@ -4,8 +4,8 @@
 //! no node unfit.
 
 use arrayvec::ArrayVec;
+use contract::{NeighborProbe, Outcomes};
 use engine::addr::Addr;
-use replication::{NeighborProbe, Outcomes};
 
 use super::{LAN, Topology};
 

@@ -2,10 +2,10 @@ use std::net::Ipv6Addr;
 use std::sync::Arc;
 
 use arrayvec::ArrayVec;
+use contract::Outcomes;
 use engine::addr::Addr;
 use engine::wire::ethernet::{self, ETHERTYPE_ARP, ETHERTYPE_IPV4, ETHERTYPE_IPV6, Mac};
 use engine::wire::{arp, checksum, ipv6, mld, ndp};
-use replication::Outcomes;
 
 use super::*;
 use crate::nic::memory::MemoryFrame;

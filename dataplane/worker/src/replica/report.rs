@@ -1,6 +1,6 @@
 //! Builds the report that a worker sends to the main worker at the end of each iteration.
 
-use replication::MAX_PEERS;
+use contract::MAX_PEERS;
 
 use super::backup::apply::Fault;
 use super::log::channel::Channel;

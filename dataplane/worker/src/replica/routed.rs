@@ -11,8 +11,8 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use arrayvec::ArrayVec;
+use contract::{Path, PeerIndex};
 use engine::wire::ethernet;
-use replication::{Path, PeerIndex};
 
 use super::Replica;
 use super::primary::egress::Held;

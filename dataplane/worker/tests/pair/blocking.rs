@@ -1,7 +1,7 @@
 //! Tests workers that run only after a frame, a wake-up or the end of their wait. A lost wake-up shows as a delay.
 
+use contract::Incarnation;
 use hw_profiles::{Idle, IdleStrategy};
-use replication::Incarnation;
 use worker::{At, Event, FloodLimits, Ingress};
 
 use crate::OPEN;

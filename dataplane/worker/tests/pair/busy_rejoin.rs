@@ -1,9 +1,9 @@
 //! Tests that a join finishes under any load, and that it never stalls the clients.
 
+use contract::Role;
 use engine::addr::{Endpoint, Flow};
 use engine::shard::Shard;
 use engine::wire::tcp::Flags;
-use replication::Role;
 use worker::Event;
 
 use crate::OPEN;

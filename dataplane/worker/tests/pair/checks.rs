@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
+use contract::Role;
 use crossbeam::channel::Sender;
 use engine::content::Content;
 use engine::settings::{PoolSettings, SettingsBuilder};
-use replication::Role;
 use worker::checks::{CheckKind, Fault, Findings, PoolCheck};
 use worker::{Event, LoadedSettings, Query};
 

@@ -1,7 +1,7 @@
 //! Helpers for clusters in which the test acts as the control plane. Node 0 is the initial primary.
 
+use contract::{Directive, Epoch, GateMode, Incarnation, Link, PeerIndex, PeerLog, Role, Votes};
 use engine::settings::SettingsBuilder;
-use replication::{Directive, Epoch, GateMode, Incarnation, Link, PeerIndex, PeerLog, Role, Votes};
 use worker::Event;
 
 use crate::client::Workload;
@@ -35,7 +35,7 @@ pub fn log_with(node: usize, workers: u16, epoch: Epoch) -> PeerLog {
         carries_state: false,
         votes: Votes::steady(true),
         forward_secret: false,
-        revision: Some(replication::LOG_REVISION),
+        revision: Some(contract::LOG_REVISION),
     }
 }
 

@@ -1,12 +1,12 @@
 //! Tests floods: unmatched segments must consume neither log space nor memory, and must not affect clients.
 
+use contract::Role;
 use engine::addr::{Endpoint, Flow};
 use engine::seq::SeqNumber;
 use engine::settings::SettingsBuilder;
 use engine::wire::ethernet::{ETHERTYPE_IPV4, Mac};
 use engine::wire::segment::SegmentHeader;
 use engine::wire::tcp;
-use replication::Role;
 use worker::query::{ServiceSummary, Summary};
 
 use crate::client::Workload;

@@ -1,8 +1,9 @@
 //! Tests that the shared key is not sufficient to decrypt a recording of a forward-secret log.
 
+use contract::{Address, Incarnation, KeyRing, LinkSecret, PeerLog, Role};
 use crossbeam::channel::Sender;
+use replication::Protection;
 use replication::seal::Opener;
-use replication::{Address, Incarnation, KeyRing, LinkSecret, PeerLog, Protection, Role};
 use worker::Query;
 
 use crate::cluster::{

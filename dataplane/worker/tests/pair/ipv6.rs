@@ -2,13 +2,13 @@
 
 use std::net::Ipv6Addr;
 
+use contract::Role;
 use engine::addr::{Endpoint, Flow};
 use engine::seq::SeqNumber;
 use engine::wire::ethernet::{ETHERTYPE_ARP, ETHERTYPE_IPV6, Header, Mac};
 use engine::wire::ndp::{Advertisement, Message, Solicitation};
 use engine::wire::tcp::Flags;
 use engine::wire::{Checksums, icmpv6, ipv6, mld, udp};
-use replication::Role;
 
 use crate::client::Workload;
 use crate::cluster::LOSSY;

@@ -1,7 +1,8 @@
 //! Tests the security of the untrusted replication link: confidentiality, forgery and replay attacks, and key rotation.
 
+use contract::KeyRing;
 use crossbeam::channel::Sender;
-use replication::{KeyRing, SessionCounters};
+use replication::SessionCounters;
 use worker::Query;
 
 use crate::client::Workload;

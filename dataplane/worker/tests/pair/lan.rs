@@ -2,11 +2,11 @@
 
 use std::net::{IpAddr, Ipv6Addr};
 
+use contract::{Directive, Incarnation, LanResponses};
 use engine::addr::Addr;
 use engine::wire::ethernet::{ETHERTYPE_ARP, ETHERTYPE_IPV4, ETHERTYPE_IPV6, Header, Mac};
 use engine::wire::ndp::{Advertisement, Message};
 use engine::wire::{Checksums, arp, ipv6};
-use replication::{Directive, Incarnation, LanResponses};
 use worker::{At, MemoryNic, Shares, Wire, Workers, build};
 
 use crate::OPEN;

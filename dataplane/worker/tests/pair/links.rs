@@ -1,7 +1,7 @@
 //! Tests two replication links. A log uses the link that the directive selects. When the directive changes, the log
 //! moves immediately and retransmits whatever the old link lost. The test acts as the control plane.
 
-use replication::{Link, PeerIndex, PeerLog, Role};
+use contract::{Link, PeerIndex, PeerLog, Role};
 
 use crate::client::Workload;
 use crate::cluster::{

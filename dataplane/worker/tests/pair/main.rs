@@ -47,10 +47,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use contract::{GateMode, Role};
 use engine::wire::ethernet::{ETHERTYPE_IPV4, ETHERTYPE_IPV6, Header};
 use engine::wire::segment::Segment;
 use engine::wire::{Checksums, arp};
-use replication::{GateMode, Role};
 use worker::{Event, MonotonicClock, spawn};
 
 use crate::client::{Client, Workload};

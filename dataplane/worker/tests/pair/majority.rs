@@ -1,8 +1,8 @@
 //! Tests the majority commit rule (`quorum`). Packets are released as soon as a majority has their input, and a new
 //! primary receives the records that it is missing before it starts serving.
 
+use contract::{Directive, Epoch, MAX_PEERS, Majority, PeerIndex, Report};
 use engine::settings::{CommitRule, SettingsBuilder};
-use replication::{Directive, Epoch, MAX_PEERS, Majority, PeerIndex, Report};
 
 use crate::OPEN;
 use crate::client::Client;

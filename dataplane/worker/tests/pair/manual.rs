@@ -2,8 +2,8 @@
 
 use std::sync::{Arc, Mutex};
 
+use contract::{Directive, LinkSecrets, Path, PeerIndex, Report};
 use controlplane::Node;
-use replication::{Directive, LinkSecrets, Path, PeerIndex, Report};
 use worker::ControlPlane;
 
 /// A control plane that returns whichever directive the test has set.

@@ -4,9 +4,9 @@
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap, HashSet};
 
+use contract::Link;
 use engine::wire::ethernet::{HEADER_LEN, Mac};
 pub use random::Random;
-use replication::Link;
 
 use crate::packets::{fragmentation_needed, packet_too_big};
 use crate::world::{LINK_NICS, VIP, VIP_V6, VMAC, mac};

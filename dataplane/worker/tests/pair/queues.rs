@@ -1,11 +1,11 @@
 //! Tests a NIC that distributes flows across the queues of several workers (RSS).
 
+use contract::Incarnation;
 use crossbeam::channel::bounded;
 use engine::hash::flow_hash;
 use engine::wire::Checksums;
 use engine::wire::ethernet::ETHERTYPE_IPV4;
 use engine::wire::segment::Segment;
-use replication::Incarnation;
 use worker::{At, MemoryNic, Query, Shares, Workers, build};
 
 use crate::OPEN;

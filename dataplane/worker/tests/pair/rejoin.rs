@@ -1,6 +1,6 @@
 //! Tests that a restarted node can rejoin while its peer is serving, and can then take over like the original node.
 
-use replication::Role;
+use contract::Role;
 
 use crate::cluster::{CONFIRMED, LOSSY};
 use crate::network::Impairments;

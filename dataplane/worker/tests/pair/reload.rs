@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
+use contract::Role;
 use crossbeam::channel::Sender;
 use engine::content::Content;
 use engine::settings::{ServiceKind, ServiceSettings, SettingsBuilder};
-use replication::Role;
 use worker::{LoadedSettings, Query};
 
 use crate::client::Workload;

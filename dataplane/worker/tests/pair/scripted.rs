@@ -2,15 +2,14 @@
 
 use std::sync::Arc;
 
+use contract::{Directive, Epoch, Incarnation, Role};
 use engine::egress::CountingEgress;
 use engine::shard::Shard;
 use engine::time::Instant;
 use engine::wire::ethernet::{ETHERTYPE_ARP, ETHERTYPE_IPV4, Header};
 use engine::wire::segment::Segment;
 use engine::wire::{Checksums, arp, ipv4, udp};
-use replication::{
-    Directive, Epoch, Incarnation, Nonces, ReceivedLog, RecordKind, Role, Session, SessionConfig,
-};
+use replication::{Nonces, ReceivedLog, RecordKind, Session, SessionConfig};
 use worker::{At, Event, MemoryNic, Wire, Workers};
 
 use crate::OPEN;

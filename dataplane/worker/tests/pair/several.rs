@@ -1,7 +1,7 @@
 //! Tests clusters with several backups. Packets to clients wait for every backup, and each backup can leave or join
 //! without affecting the others.
 
-use replication::{Directive, Epoch, PeerLog, Role, Transfer};
+use contract::{Directive, Epoch, PeerLog, Role, Transfer};
 use worker::Counters;
 
 use crate::client::{Client, Workload};

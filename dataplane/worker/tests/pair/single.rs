@@ -2,10 +2,10 @@
 
 use std::net::Ipv4Addr;
 
+use contract::Incarnation;
 use engine::addr::Flow;
 use engine::seq::SeqNumber;
 use engine::wire::ethernet::ETHERTYPE_IPV4;
-use replication::Incarnation;
 use worker::{At, MemoryNic, Shares, Wire, Workers, build};
 
 use crate::OPEN;

@@ -1,6 +1,6 @@
 //! Tests that a switchover is transparent to clients.
 
-use replication::Role;
+use contract::Role;
 use worker::Event;
 
 use crate::client::Workload;

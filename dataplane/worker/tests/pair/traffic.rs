@@ -1,5 +1,6 @@
 //! Tests the listings, connection log and captures of forwarded connections. The tests inject the client's segments.
 
+use contract::Role;
 use engine::addr::Endpoint;
 use engine::seq::SeqNumber;
 use engine::settings::{Keepalive, SettingsBuilder};
@@ -7,7 +8,6 @@ use engine::shard::{ConnectionEnd, ServerChange, ServerOrder};
 use engine::tcp::State;
 use engine::wire::tcp::Flags;
 use engine::wire::{checksum, ipv4};
-use replication::Role;
 use worker::Counter;
 use worker::capture::Direction;
 use worker::query::{ListCursor, ListedForwarded, Query};

@@ -3,6 +3,7 @@
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::{Arc, Mutex};
 
+use contract::{Directive, Incarnation, KeyRing, LinkSecrets, Role};
 use controlplane::{
     FileStamp, Identity, Manifest, MemberConfig, NodeName, Offer, Origin, RoleCommand,
 };
@@ -12,7 +13,7 @@ use engine::settings::{PoolSettings, ServiceKind, ServiceSettings, SettingsBuild
 use engine::shard::ConnectionEnd;
 use engine::wire::ethernet::{ETHERTYPE_IPV4, Mac};
 use hw_profiles::{Idle, IdleStrategy};
-use replication::{Directive, Incarnation, KeyRing, LinkSecrets, Protection, Role};
+use replication::Protection;
 use worker::checks::Findings;
 use worker::latency::Latency;
 use worker::query::{AfterReading, ShardSummary, Summary};
@@ -320,7 +321,7 @@ impl World {
             content: Manifest::new(""),
             source: None,
             log_version: self.log_version,
-            log_revision: replication::LOG_REVISION,
+            log_revision: contract::LOG_REVISION,
             link_version: 1,
             snapshot_version: 1,
             workers,

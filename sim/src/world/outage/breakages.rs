@@ -1,7 +1,7 @@
 //! Injects the faults that last until the end of an outage.
 
+use contract::{Link, Role};
 use controlplane::RoleCommand;
-use replication::{Link, Role};
 
 use crate::net::{Direction, Station};
 use crate::node::trigger::Halt;

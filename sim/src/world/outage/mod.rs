@@ -11,7 +11,7 @@
 
 mod breakages;
 
-use replication::{GateMode, Role};
+use contract::{GateMode, Role};
 use worker::Split;
 
 use super::excuse::Excuse;

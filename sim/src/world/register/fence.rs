@@ -1,8 +1,8 @@
 //! The fence of a pair: a model of each node's fence thread (`src/run/fence.rs`), and the power switches.
 
+use contract::Incarnation;
 use controlplane::register::FencedRegister;
 use controlplane::{AnyRegister, FenceChannels, FenceRequest};
-use replication::Incarnation;
 
 use crate::plan::{FencePlan, NODES};
 use crate::time::{MS, S};

@@ -2,7 +2,7 @@
 
 use admin::{NetworkStatus, PortStatus};
 use config::NodeConfig;
-use replication::Outcomes;
+use contract::Outcomes;
 
 /// Combines the results of the network probes with the carrier of each network's port.
 pub fn status(config: &NodeConfig, ports: &[PortStatus], probes: Outcomes) -> Vec<NetworkStatus> {

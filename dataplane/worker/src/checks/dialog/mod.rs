@@ -8,7 +8,7 @@ mod mysql;
 mod postgres;
 mod tls;
 
-use super::config::CheckKind;
+use super::CheckKind;
 use super::fault::{Excerpt, Fault};
 
 /// Maximum number of response bytes that are examined.

@@ -103,7 +103,7 @@ fn segment_for_the_node_is_accepted_only_on_the_lan() {
         };
         assert_eq!((flow.local.port, &bytes[range]), (7, &packet[..]));
         let on_link =
-            classify(&bytes, RxChecksum::Unknown, &local(Path::Link(replication::Link::First)));
+            classify(&bytes, RxChecksum::Unknown, &local(Path::Link(contract::Link::First)));
         assert_eq!(on_link, Class::Drop(Drop::Protocol));
     }
 }
@@ -152,7 +152,7 @@ fn zero_udp_checksum_is_accepted_despite_nic_status() {
     let mut packet = datagram(PEER, 7403);
     packet[26..28].fill(0);
     let bytes = frame(MAC, ethernet::ETHERTYPE_IPV4, &packet);
-    let class = classify(&bytes, RxChecksum::Bad, &local(Path::Link(replication::Link::First)));
+    let class = classify(&bytes, RxChecksum::Bad, &local(Path::Link(contract::Link::First)));
     assert!(matches!(class, Class::Session { .. }), "{class:?}");
 }
 
@@ -168,10 +168,10 @@ fn session_datagrams_are_accepted_only_from_link_peers() {
     };
     for (peer, index) in [(OTHER, 0), (PEER, 1)] {
         let peer_is = |peer: PeerIndex| peer == PeerIndex(index);
-        let class = from(peer, Path::Link(replication::Link::First));
+        let class = from(peer, Path::Link(contract::Link::First));
         assert!(matches!(class, Class::Session { peer, channel: 2, .. } if peer_is(peer)));
     }
-    assert_eq!(from(CLIENT, Path::Link(replication::Link::First)), Class::Drop(Drop::UdpPort));
+    assert_eq!(from(CLIENT, Path::Link(contract::Link::First)), Class::Drop(Drop::UdpPort));
     assert_eq!(from(PEER, Path::Lan), Class::Drop(Drop::UdpPort));
 }
 

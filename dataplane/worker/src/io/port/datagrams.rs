@@ -1,11 +1,12 @@
 //! Sends control messages and the log to peers, as UDP datagrams or as [bundles](crate::io::bundle).
 
+use contract::{Path, PeerIndex};
 use engine::addr::{Addr, Endpoint, Flow};
 use engine::hash::port_for;
 use engine::wire::ethernet::{self, Mac};
 use engine::wire::segment::ip_header_len;
 use engine::wire::{ipv4, ipv6, tcp, udp};
-use replication::{OutgoingFrame, Path, PeerIndex};
+use replication::OutgoingFrame;
 
 use super::Port;
 use crate::counters::Counters;

@@ -1,14 +1,14 @@
 use std::net::Ipv4Addr;
 
+use contract::Path;
 use engine::addr::{Endpoint, Flow};
 use engine::seq::SeqNumber;
 use engine::wire::segment::{MAX_HEADER_LEN, Segment, SegmentHeader, ip_header_len};
 use engine::wire::tcp::{Flags, Options};
 use engine::wire::{Checksums, checksum, ndp};
-use replication::Path;
 
 use super::*;
-use crate::config::AddressConfig;
+use crate::AddressConfig;
 use crate::networks::{Attachment, Network, Topology};
 use crate::nic::Offloads;
 use crate::nic::memory::{MemoryFrame, MemoryNic, Wire};
@@ -252,13 +252,13 @@ fn ipv6_frames_skip_offloads_on_an_ipv4_only_nic() {
 #[test]
 fn heartbeats_overtake_the_queued_log_on_a_link() {
     let ((mut port, wire), counters) = (port(), &mut Counters::default());
-    port.local.path = Path::Link(replication::Link::First);
+    port.local.path = Path::Link(contract::Link::First);
     port.last = Some(Recipient { at_us: 0, destination: PEER, hop: PEER, mac: Mac([2; 6]) });
     let rings = &mut Rings::mesh(1).remove(0);
     wire.set_plugged(false);
     (0..50).for_each(|_| send(&mut port, NODE, ipv4::PROTOCOL_TCP, PEER));
     for heartbeat in [1, 2] {
-        let to = Destination::control(replication::PeerIndex(0), 7400);
+        let to = Destination::control(contract::PeerIndex(0), 7400);
         port.send_control(0, to, &[heartbeat], counters);
         port.flush(rings);
     }
@@ -271,7 +271,7 @@ fn heartbeats_overtake_the_queued_log_on_a_link() {
 #[test]
 fn bundle_without_a_buffer_is_counted() {
     let ((mut port, _wire), counters) = (port(), &mut Counters::default());
-    let to = Destination::control(replication::PeerIndex(0), 7400);
+    let to = Destination::control(contract::PeerIndex(0), 7400);
     assert!(!port.send_bundle(0, to, |_| true, counters));
     assert_eq!(counters.bundles_without_buffer, 1);
 }

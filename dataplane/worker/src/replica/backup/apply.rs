@@ -1,12 +1,13 @@
 //! Applies records from the primary's log to this node's shards, and drops the packets that the shards emit.
 
 use arrayvec::ArrayVec;
+use contract::{BatchNumber, Mismatch};
 use engine::addr::Addr;
 use engine::egress::CountingEgress;
 use engine::shard::{Arrival, NO_SLOT, Place, Shard};
 use engine::wire;
 use engine::wire::plain::Plain;
-use replication::{BatchNumber, Mismatch, ReceivedLog, Record, RecordKind, Tail};
+use replication::{ReceivedLog, Record, RecordKind, Tail};
 
 use crate::counters::Counters;
 use crate::events::RefusedRecord;

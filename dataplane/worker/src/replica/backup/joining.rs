@@ -7,12 +7,13 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use contract::BatchNumber;
 use engine::ledger::Ledger;
 use engine::shard::{Restoring, Shard};
 use engine::snapshot::SnapshotError;
 use replication::record::{Records, header};
 use replication::snapshot::SnapshotAssembler;
-use replication::{BatchNumber, Record, RecordKind};
+use replication::{Record, RecordKind};
 
 use crate::config::GroupConfig;
 use crate::counters::Counters;

@@ -1,8 +1,8 @@
 //! Promotes a backup to primary: applies the rest of the log, claims the VIP, and kicks the connections. This order
 //! ensures that no client sees a state older than what it has already been sent.
 
+use contract::{Announcer, GateMode, Role};
 use engine::time::Instant;
-use replication::{Announcer, GateMode, Role};
 
 use crate::clock::Clock;
 use crate::events::Event;

@@ -16,7 +16,7 @@ use engine::time::Instant;
 use replication::tap::Origin;
 
 use super::tap::TapIndex;
-use crate::config::FloodLimits;
+use crate::FloodLimits;
 use crate::nic::Frame;
 
 /// Maximum drift between two clocks, as a divisor: one part in 5,000 is 200 ppm.

@@ -131,7 +131,7 @@ mod tests {
     use engine::wire::tcp::{Flags, Options};
 
     use super::*;
-    use crate::config::FloodLimits;
+    use crate::FloodLimits;
     use crate::nic::memory::MemoryFrame;
     use crate::replica::flood::buffer::FloodBuffer;
 

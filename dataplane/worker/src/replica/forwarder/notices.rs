@@ -6,7 +6,7 @@ use engine::shard::outdated::is_unproven;
 use engine::shard::{ForwardChange, Forwarded, NO_SLOT};
 use engine::wire::ethernet::{self, Mac};
 
-use replication::GateMode;
+use contract::GateMode;
 
 use super::packets::Sender;
 use super::tracker::{NOTICES_PER_ITERATION, Notice, SynPacket};

@@ -3,13 +3,13 @@
 //! Nothing is logged, and no timer runs. The tracker follows the packets, and catches up with the shard once the node
 //! serves again.
 
+use contract::Path;
 use engine::settings::PoolSettings;
 use engine::shard::Origin;
 use engine::shard::outdated::has_single_writer;
 use engine::wire::icmp_error::IcmpError;
 use engine::wire::segment::Segment;
 use engine::wire::{Checksums, ethernet};
-use replication::Path;
 
 use super::tracker::Observed;
 use crate::io::Io;

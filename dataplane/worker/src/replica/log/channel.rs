@@ -3,13 +3,12 @@
 //! Each channel is assigned to one of the backup's workers, which permanently owns the channel's shards. The nodes may
 //! therefore have different numbers of workers.
 
+use contract::{Address, Incarnation, Link, LinkSecrets, PeerIndex, PeerLog};
 use replication::tail::{TailReceiver, TailSender};
-use replication::{
-    Address, Incarnation, Link, LinkSecrets, PeerIndex, PeerLog, Progress, Protection, ReceivedLog,
-    Session, SessionConfig, Tail,
-};
+use replication::{Progress, Protection, ReceivedLog, Session, SessionConfig, Tail};
 
-use crate::config::{ConfirmLimits, WorkerConfig};
+use crate::ConfirmLimits;
+use crate::config::WorkerConfig;
 use crate::io::bundle::Reassembly;
 use crate::mailbox::worker_of_channel;
 

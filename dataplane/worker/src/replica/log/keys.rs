@@ -1,7 +1,8 @@
 //! Selects the keys of a log: the shared keys and, with forward secrecy, the secret agreed with the peer.
 
-use replication::aead::Aead;
-use replication::{Address, LinkSecret, LinkSecrets, PeerIndex, PeerLog, Protection};
+use contract::aead::Aead;
+use contract::{Address, LinkSecret, LinkSecrets, PeerIndex, PeerLog};
+use replication::Protection;
 
 /// The secret, if any, that a channel mixes into the shared keys. Fixed when the channel is opened.
 #[derive(Debug, Default)]

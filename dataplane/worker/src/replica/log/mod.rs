@@ -12,14 +12,13 @@ pub(super) mod transfer;
 mod watermarks;
 mod writer;
 
+use contract::{Directive, GateMode, KeyRing, LinkSecrets, MAX_PEERS, PeerIndex, PeerLog};
 use replication::loans::MAX_LOANS;
 use replication::snapshot::SnapshotChunker;
-use replication::{
-    Directive, Gate, GateMode, KeyRing, LinkSecrets, Loans, Lsn, MAX_PEERS, Nonces, PeerIndex,
-    PeerLog, Protection, confirmed_by_all,
-};
+use replication::{Gate, Loans, Lsn, Nonces, Protection, confirmed_by_all};
 
-use crate::config::{GroupConfig, Ingress};
+use crate::Ingress;
+use crate::config::GroupConfig;
 use crate::counters::Counters;
 use crate::io::port::Destination;
 use crate::io::{Io, Ports};

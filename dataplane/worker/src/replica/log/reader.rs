@@ -5,7 +5,8 @@
 //! primary's log. It sends its recent steps, up to 17 MiB for each of the primary's workers, to the other frozen
 //! backups, and applies the steps that it was missing.
 
-use replication::{Epoch, MAX_PEERS, PeerIndex, Rejected, Tail};
+use contract::{Epoch, MAX_PEERS, PeerIndex};
+use replication::{Rejected, Tail};
 
 use crate::io::Io;
 use crate::io::bundle::Position;

@@ -7,7 +7,8 @@
 //! - *Patience*, which is the time that input may wait. A stuck node earns none, and a slow one earns
 //!   little. Without patience, input runs freely, and the transfer fails if the log overflows.
 
-use replication::{BatchNumber, Session};
+use contract::BatchNumber;
+use replication::Session;
 
 /// The log counts as congested above this use of its window.
 const CONGESTED_PERCENT: usize = 25;

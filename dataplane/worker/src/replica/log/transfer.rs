@@ -8,10 +8,11 @@
 //! are limited to the configured rate (`node.handover_mbit`) and always leave space for records, whose rate the
 //! [`Throttle`] limits. If a record still does not fit, the transfer fails, but nothing else is affected.
 
+use contract::{BatchNumber, PeerIndex};
 use engine::shard::Saving;
 use engine::time::Instant;
 use replication::snapshot::{CHUNK_BYTES, OFFSET_BYTES, SnapshotChunker};
-use replication::{BatchNumber, Lsn, PeerIndex, RecordKind, Session};
+use replication::{Lsn, RecordKind, Session};
 
 use super::throttle::Throttle;
 use crate::loaded_settings::LoadedSettings;

@@ -10,11 +10,9 @@
 //! released when the logs that it waits for are confirmed up to that LSN. When a log ends, packets wait only for the
 //! remaining logs.
 
+use contract::{GateMode, PeerIndex, PeerLog, Votes};
 use engine::shard::MAX_DECISION_BYTES;
-use replication::{
-    GateMode, GateQueue, Loan, Lsn, PeerIndex, PeerLog, RecordKind, Votes, confirmed_by_all,
-    held_by_majority,
-};
+use replication::{GateQueue, Loan, Lsn, RecordKind, confirmed_by_all, held_by_majority};
 
 use crate::io::Io;
 use crate::nic::{Frame, Nic};

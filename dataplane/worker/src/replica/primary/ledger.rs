@@ -1,8 +1,9 @@
 //! Logs the inputs that a shard needs because of other shards: the wake-ups of its queues, and new writers. See
 //! `engine/src/group`.
 
+use contract::GateMode;
 use engine::shard::PoolUpdate;
-use replication::{GateMode, GateQueue};
+use replication::GateQueue;
 
 use crate::io::Io;
 use crate::nic::Nic;

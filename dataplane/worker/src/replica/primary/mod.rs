@@ -24,6 +24,7 @@ mod switchover;
 use std::ops::Range;
 
 use arrayvec::ArrayVec;
+use contract::{GateMode, Path};
 use engine::egress::MAX_LONG_PARTS;
 use engine::hash::flow_hash;
 use engine::settings::ServiceSettings;
@@ -32,7 +33,7 @@ use engine::time::Instant;
 use engine::wire::ethernet::{self, Mac};
 use engine::wire::icmp_error::IcmpError;
 use replication::loans::is_lent;
-use replication::{GateMode, GateQueue, Path, RecordKind};
+use replication::{GateQueue, RecordKind};
 
 use crate::counters::Counters;
 use crate::io::port::Port;

@@ -1,10 +1,11 @@
 //! The only path by which a primary changes a shard: it checks for space, runs the step, and logs its decisions and
 //! its input.
 
+use contract::GateMode;
 use engine::shard::{Arrival, Shard};
 use engine::time::Instant;
 use engine::wire::ethernet::Mac;
-use replication::{GateMode, Loan};
+use replication::Loan;
 
 use crate::io::Io;
 use crate::nic::Nic;

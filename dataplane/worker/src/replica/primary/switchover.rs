@@ -8,8 +8,8 @@
 //! A NIC without a carrier accepts no frames. If the LAN is suspected to be down, quiescing therefore drops the queued
 //! frames instead of waiting for the NIC.
 
+use contract::PeerIndex;
 use engine::wire::ethernet::Mac;
-use replication::PeerIndex;
 
 use crate::io::port::is_addressed_to;
 use crate::io::{Io, Ports};

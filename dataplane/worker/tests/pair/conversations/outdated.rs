@@ -3,13 +3,13 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
+use contract::{Directive, Epoch, PeerLog, Role, Transfer};
 use engine::addr::Flow;
 use engine::seq::SeqNumber;
 use engine::settings::{PoolMode, SettingsBuilder};
 use engine::shard::outdated::is_unproven;
 use engine::shard::{Forwarded, ServerChange, Shard};
 use engine::wire::tcp::Flags;
-use replication::{Directive, Epoch, PeerLog, Role, Transfer};
 
 use super::cases::{fail_over, ping_pong};
 use super::rig::{BACKEND, FAULTY, Rig, config};

@@ -2,8 +2,8 @@
 
 use std::net::Ipv4Addr;
 
+use contract::{Directive, Epoch};
 use engine::settings::{Balance, Keepalive, PoolMode};
-use replication::{Directive, Epoch};
 
 use super::cases::ping_pong;
 use super::outdated::{Usurper, connected, forwarding_configs};

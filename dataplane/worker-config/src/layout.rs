@@ -22,7 +22,7 @@ pub enum Split {
 /// The division of a cluster into groups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Layout {
-    /// Number of groups, from 1 to [`MAX_GROUPS`](replication::MAX_GROUPS).
+    /// Number of groups, from 1 to [`MAX_GROUPS`](contract::MAX_GROUPS).
     pub groups: u8,
     /// How connections are assigned to groups. Has no effect if there is only one group.
     pub split: Split,
@@ -68,7 +68,7 @@ impl Layout {
     }
 
     /// Returns whether multiple groups share the same VIPs.
-    pub(crate) fn shares_addresses(self) -> bool {
+    pub fn shares_addresses(self) -> bool {
         self.groups > 1 && self.split == Split::Hash
     }
 }

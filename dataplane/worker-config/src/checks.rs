@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use engine::settings::BackendConfig;
 use serde::{Serialize, Serializer};
 
-use super::authorities::Authorities;
+use crate::authorities::Authorities;
 
 /// The health check of one pool. Nodes compare its serialized form, so newer fields are omitted while they have their
 /// default value. This keeps the form compatible with the previous release.
@@ -42,14 +42,14 @@ pub struct PoolCheck {
 
 impl PoolCheck {
     /// Returns the time within which a node detects that a backend has failed or recovered.
-    pub(crate) fn detection_time_us(&self) -> u64 {
+    pub fn detection_time_us(&self) -> u64 {
         (u64::from(self.fall.max(self.rise)) + 1) * self.every_us.max(self.timeout_us)
             + self.timeout_us
     }
 
     /// Returns the time limit for the handshake. A timeout that allows for a slow application must not delay the
     /// detection of a dead host.
-    pub(super) fn connect_timeout_us(&self) -> u64 {
+    pub fn connect_timeout_us(&self) -> u64 {
         self.timeout_us.min(self.every_us.max(1_000_000))
     }
 

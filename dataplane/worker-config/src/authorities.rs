@@ -21,7 +21,7 @@ impl Authorities {
         Ok(())
     }
 
-    pub(super) fn store(&self) -> Result<RootCertStore, rustls::Error> {
+    pub fn store(&self) -> Result<RootCertStore, rustls::Error> {
         let mut store = RootCertStore::empty();
         self.0.iter().try_for_each(|authority| store.add(authority.clone()))?;
         Ok(store)

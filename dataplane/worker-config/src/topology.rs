@@ -5,8 +5,7 @@ use std::cmp::Reverse;
 use arrayvec::ArrayVec;
 use engine::addr::Addr;
 
-use super::ends::{Ends, Heading, Kind};
-use crate::config::AddressConfig;
+use crate::network::AddressConfig;
 
 /// The maximum number of networks, including the service LAN.
 pub const MAX_NETWORKS: usize = 8;
@@ -126,12 +125,12 @@ impl Topology {
 
     /// Returns the network of a VIP or of one of the node's own addresses.
     #[inline]
-    pub(crate) fn network_of_local(&self, address: Addr) -> Option<usize> {
+    pub fn network_of_local(&self, address: Addr) -> Option<usize> {
         self.local.iter().find(|(local, _)| *local == address).map(|(_, network)| *network)
     }
 
     /// Returns the next hop to `destination` for a packet that must leave on `network`.
-    pub(crate) fn next_hop_in(&self, network: usize, destination: Addr) -> Option<Addr> {
+    pub fn next_hop_in(&self, network: usize, destination: Addr) -> Option<Addr> {
         let mut routes = self.routes.iter().filter(|route| route.network == network);
         if let Some(route) = routes.find(|route| route.contains(destination)) {
             return Some(route.via.unwrap_or(destination));
@@ -143,7 +142,7 @@ impl Topology {
     }
 
     #[inline]
-    pub(super) fn gateway_of(&self, network: usize, destination: Addr) -> Option<Addr> {
+    pub fn gateway_of(&self, network: usize, destination: Addr) -> Option<Addr> {
         let addresses = &self.networks[network].addresses;
         addresses.iter().find(|own| own.address.is_same_version(&destination))?.gateway
     }
@@ -155,7 +154,7 @@ impl Topology {
         addresses.iter().find(|own| own.address.is_same_version(&destination))
     }
 
-    pub(super) fn gateways(&self) -> impl Iterator<Item = Addr> {
+    pub fn gateways(&self) -> impl Iterator<Item = Addr> {
         let own = self.networks.iter().flat_map(|network| &network.addresses);
         own.filter_map(|own| own.gateway).chain(self.routes.iter().filter_map(|route| route.via))
     }
@@ -165,25 +164,5 @@ impl Topology {
     #[must_use]
     pub fn first_vip(&self, network: usize, vips: &[Addr]) -> Option<usize> {
         vips.iter().position(|vip| self.locate(*vip) == network)
-    }
-
-    /// Returns the network on which an untagged frame may arrive or leave, if there is one.
-    #[inline]
-    pub(crate) fn network_of(&self, frame: &[u8], heading: Heading) -> Option<usize> {
-        let Some(Ends { kind, near, far }) = Ends::of(frame, heading) else { return Some(LAN) };
-        let network = match (kind, self.network_of_local(near)) {
-            (Kind::Resolution, _) | (Kind::Other, None) => {
-                let network = self.locate(near);
-                return (self.locate(far) == network).then_some(network);
-            }
-            // The node uses a client's address toward a backend.
-            (Kind::Connection, None) => return Some(self.locate(far)),
-            (_, Some(network)) => network,
-        };
-
-        // A request that cannot be answered is refused.
-        let has_route =
-            self.gateway_of(network, far).is_some() || self.next_hop_in(network, far).is_some();
-        has_route.then_some(network)
     }
 }
