@@ -2,12 +2,10 @@
 
 use std::net::IpAddr;
 
-use super::{
-    Cluster, Node, Peer,
-    backend_address::{InvalidBackend, node_addresses},
-    checker::Checker,
-    types::Cidr,
-};
+use super::checker::Checker;
+use super::types::Cidr;
+use super::{Cluster, Node, Peer};
+use crate::pools::backend_address::{InvalidBackend, node_addresses};
 
 /// Describes the expected address format in error messages.
 pub const ADDRESS: &str = "an IP address, e.g. \"10.77.0.2\" or \"fd77::2\"";

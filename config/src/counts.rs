@@ -4,7 +4,11 @@
 use contract::{MAX_LINKS, MAX_PEERS};
 use worker_config::{MAX_NETWORKS, MAX_VIPS};
 
-use super::{checker::Checker, error::Problem, networks::MAX_ROUTES, pools, schema::NodeFile};
+use super::checker::Checker;
+use super::error::Problem;
+use super::pools;
+use super::schema::NodeFile;
+use crate::node::networks::MAX_ROUTES;
 
 /// The engine indexes services and pools with 16 bits.
 const MAX_INDEXED: usize = u16::MAX as usize;

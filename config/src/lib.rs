@@ -1,47 +1,31 @@
 //! Parses and validates `node.toml`, and derives each component's configuration from it.
 //!
-//! [`schema`] describes the file, and [`validate`] turns it into a [`NodeConfig`]. From that, [`parts`] builds the
-//! engine, worker and member configurations and the manifest that nodes compare.
+//! [`schema`] describes the file, and [`validate`] turns it into a [`NodeConfig`]. Each table of the file has a
+//! directory: `cluster`, `services`, `pools`, `node` and `register`. [`conflicts`] lists the features that exclude each
+//! other. From the result, [`parts`] builds the components' settings and the manifest that nodes compare.
 
 mod addresses;
-mod backend_address;
 pub mod changes;
 mod checker;
-mod checks;
-mod clients;
-pub mod content_loader;
+mod cluster;
+pub mod conflicts;
 mod counts;
-mod direct;
 mod error;
-mod etcd;
-mod groups;
 mod hints;
-mod host;
-mod keys;
-mod limits;
 pub mod local;
-mod networks;
+mod node;
 mod older;
 mod parts;
 mod pools;
-mod ports;
-mod profiles;
-mod reachable;
 mod register;
-mod replay;
-mod routed;
 mod schema;
 mod services;
-mod size;
 mod source;
-mod standby;
 // A feature for this module would make the tests rebuild every dependent crate.
 #[doc(hidden)]
 pub mod testing;
 #[cfg(test)]
 mod tests;
-mod tls;
-mod transparent;
 mod types;
 mod validate;
 pub mod versions;
@@ -60,21 +44,21 @@ use serde::{Serialize, de::DeserializeOwned};
 use strict_toml::Lines;
 use worker_config::PoolCheck;
 
-pub use backend_address::InvalidBackend;
+pub use cluster::groups::{GroupBy, pools_of};
+pub use cluster::size::Size;
 pub use error::{ConfigError, Problem, printable};
-pub use etcd::Etcd;
-pub use groups::{GroupBy, pools_of};
-pub use host::Host;
-pub use keys::KeySource;
-pub use networks::{Network, Route};
+pub use node::host::Host;
+pub use node::keys::KeySource;
+pub use node::networks::{Network, Route};
+pub use node::ports::{Bond, BondMode, PortRole, PortSettings};
+pub use node::profiles::Profiles;
 pub use parts::content_manifest;
-pub use ports::{Bond, BondMode, PortRole, PortSettings};
-pub use profiles::Profiles;
+pub use pools::backend_address::InvalidBackend;
+pub use register::etcd::Etcd;
 pub use register::{Fence, Raft, Register};
-pub use services::format_listeners;
-pub use size::Size;
+pub use services::tls::{ServiceTls, TlsFiles};
+pub use services::{content_loader, format_listeners};
 pub use source::Source;
-pub use tls::{ServiceTls, TlsFiles};
 pub use types::{Cidr, Encryption, MacAddress, Secret};
 
 /// A validated `node.toml`.
@@ -253,7 +237,7 @@ pub struct Node {
 }
 
 fn is_default_home_after(seconds: &u32) -> bool {
-    *seconds == groups::HOME_AFTER_S
+    *seconds == cluster::groups::HOME_AFTER_S
 }
 
 /// The settings of the client-facing port.
@@ -347,15 +331,15 @@ pub fn parse(
     let (mut file, lines) = deserialize::<schema::NodeFile>(text, path, warnings)?;
     let invalid = |problems| ConfigError::invalid(path, &lines, problems);
     counts::validate(&file).map_err(invalid)?;
-    let host = host::expand(&mut file).map_err(invalid)?;
+    let host = node::host::expand(&mut file).map_err(invalid)?;
     let base = path.parent().unwrap_or(Path::new(""));
     let mut profiles = Profiles::load(&file.node, base, warnings).map_err(invalid)?;
     if host.is_some() {
-        host::lift_send_limit(&mut profiles.lan);
+        node::host::lift_send_limit(&mut profiles.lan);
     }
     let config = validate::validate(&file, host, base, profiles).map_err(invalid)?;
-    let about_pools =
-        standby::warnings(&config.cluster.pools).chain(pools::warnings(&config.cluster.pools));
+    let about_pools = pools::standby::warnings(&config.cluster.pools)
+        .chain(pools::warnings(&config.cluster.pools));
     warnings.extend(about_pools.map(|warning| format!("{}: {warning}", path.display())));
     let nonfatal = config.nonfatal.into_iter().map(|problem| problem.located(&lines)).collect();
     Ok(NodeConfig { nonfatal, source: Source::new(path, text), ..config })

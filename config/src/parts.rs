@@ -15,10 +15,11 @@ use worker_config::{AddressConfig, ConfirmLimits, FloodLimits, Ingress, NetworkC
 
 use serde::Serialize;
 
+use super::register::Common;
 use super::{
-    Cidr, Cluster, CommitSettings, Encryption, IngressSettings, NodeConfig, Rule, limits, older,
-    register::Common, versions,
+    Cidr, Cluster, CommitSettings, Encryption, IngressSettings, NodeConfig, Rule, older, versions,
 };
+use crate::cluster::limits;
 
 /// The factor by which the failure detector may extend its timeout when heartbeats arrive irregularly.
 const DETECTION_CEILING: u64 = 2;

@@ -9,7 +9,7 @@ use std::{
 use controlplane::Manifest;
 use toml::{Table, Value};
 
-use super::{ConfigError, IngressSettings, NodeConfig, Register, validate::derived_vmac};
+use super::{ConfigError, IngressSettings, NodeConfig, Register, cluster::derived_vmac};
 
 /// The keys under `[cluster]` that name files, by list. Their values may differ between nodes.
 const PATH_KEYS: [(&str, &[&[&str]]); 2] = [

@@ -62,7 +62,7 @@ pub fn parse(
     let base = path.parent().unwrap_or(Path::new(""));
     let mut check = Checker::default();
     let cluster = check.name("cluster.name", &file.cluster.name);
-    let secret = validate::secret(&file.cluster.secret, &mut check);
+    let secret = crate::cluster::secret(&file.cluster.secret, &mut check);
     let name = check.name("witness.name", &file.witness.name);
     let raft_only = [("raft", ())];
     let kind = check.choice("register.kind", &file.register.kind, &raft_only);

@@ -75,8 +75,7 @@ fn sections(schema: &str, parent: &str) -> String {
 
 #[test]
 fn configuration_page_is_current() {
-    let mut schema = read("config/src/schema.rs");
-    schema.extend(files("config/src/schema", ".rs").iter().map(|path| read(path)));
+    let schema = String::from_iter(files("config/src/schema", ".rs").iter().map(|path| read(path)));
     let text = [
         &sections(&schema, "NodeFile"),
         &format!("## `witness.toml`\n\n{}\n\n", item(&schema, "struct WitnessFile ").doc),

@@ -3,9 +3,9 @@
 use serde::Deserialize;
 use strict_toml::OneOrMore;
 
-use super::super::checks::{Payload, StatusSpec};
-use super::super::direct::Forward;
-use super::super::replay::ProtocolSetting;
+use crate::pools::checks::{Payload, StatusSpec};
+use crate::pools::direct::Forward;
+use crate::pools::replay::ProtocolSetting;
 
 /// `[[cluster.pool]]`: the backends of `relay` services.
 #[derive(Debug, Clone, Deserialize)]

@@ -6,9 +6,12 @@ use engine::addr::Endpoint;
 use engine::settings::PoolSettings;
 use worker_config::{Bytes, CheckKind, Trust};
 
-use super::super::{ConfigError, NodeConfig, checker::Checker, checks, schema::PoolSection};
+use super::super::checker::Checker;
+use super::super::schema::PoolSection;
+use super::super::{ConfigError, NodeConfig};
 use super::relays::{backend_table, with_relay};
 use super::{assert_contains, assert_rejected, is_reloadable};
+use crate::pools::checks;
 
 /// Parses a configuration with a relay whose pool has the additional `keys`.
 fn checked(keys: &str) -> Result<NodeConfig, ConfigError> {

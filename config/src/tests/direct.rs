@@ -36,7 +36,7 @@ fn invalid_direct_pools_are_rejected() {
     for (address, words) in [
         ("10.0.5.11:5432", ["10.0.5.11 is in another network", "forward = true"]),
         ("10.77.0.11:5433", ["has port 5433", "without a port"]),
-        ("db.example.org", ["uses a host name", "backend's IP address"]),
+        ("db.example.org", ["by DNS name", "backends' IP addresses"]),
     ] {
         assert_rejected(with_direct("", "", &backend_table("pg1", address, "")), &words);
     }
@@ -65,9 +65,13 @@ fn host_mode_accepts_direct_pools_within_its_limits() {
     };
     let many = format!("backend = [{}", String::from_iter((0..1024).map(backend)));
     for (old, new, reason) in [
-        ("vip = [", "ingress = 'routed'\nvip = [", "direct server return does not work in routed"),
+        (
+            "vip = [",
+            "ingress = 'routed'\nvip = [",
+            "direct server return cannot be combined with routed",
+        ),
         ("10.77.0.21", "10.77.0.2", "is a node's machine"),
-        ("10.77.0.21", "web.example", "uses a host name"),
+        ("10.77.0.21", "web.example", "by DNS name"),
         ("21:80", "21:81", "keep the service's port"),
         ("backend = [", &many, "at most 1024 addresses"),
     ] {

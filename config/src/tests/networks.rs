@@ -75,8 +75,8 @@ fn unworkable_networks_and_routes_are_rejected() {
             ("device = \"back0\"", "gateway = '10.30.0.100'", "is a VIP"),
             ("10.40.0.0/16", "::/0", "different IP versions"),
             ("10.40.0.0/16", "10.30.0.128/25", "within the node's own network"),
-            ("[cluster]", "[cluster]\ningress = \"flood\"", "not supported together"),
-            ("[node]", "[node]\nclaim = [\"/bin/true\"]", "not supported together"),
+            ("[cluster]", "[cluster]\ningress = \"flood\"", "supports only one network"),
+            ("[node]", "[node]\nclaim = [\"/bin/true\"]", "supports only one network"),
         ],
     );
 }

@@ -50,7 +50,7 @@ fn only_a_stateful_pool_with_the_active_release_rule_gets_a_warning() {
     ] {
         let cluster = with_backends(&format!("standby = true\n{keys}"), TWO).unwrap().cluster;
         assert_eq!(cluster.pools[0].standby().unwrap().waits_for_both, waits);
-        assert_eq!(crate::standby::warnings(&cluster.pools).count(), warnings);
+        assert_eq!(crate::pools::standby::warnings(&cluster.pools).count(), warnings);
     }
 }
 
@@ -75,7 +75,7 @@ fn settings_that_contradict_a_standby_are_rejected() {
         (
             "standby = true\nreplay = true",
             TWO,
-            ["both replay and a standby", "remove replay or standby"],
+            ["combined with replay", "remove replay or standby"],
         ),
         ("standby_lag_kib = 64", TWO, ["no effect", "add standby = true"]),
         ("standby = true\nstandby_lag_kib = 1", TWO, ["standby_lag_kib", "64"]),
@@ -83,7 +83,7 @@ fn settings_that_contradict_a_standby_are_rejected() {
         ("standby = true\nbalance = \"least\"", TWO, ["same backends", "standby_stateless"]),
         ("standby = true", &[TWO[0]; 2], ["already the address", "list each backend once"]),
         ("standby = true", three, ["exactly two", "standby_stateless"]),
-        ("standby = true", named, ["DNS name", "use an IP address"]),
+        ("standby = true", named, ["DNS name", "use IP addresses"]),
         (
             "standby = true",
             &[TWO[0], (TWO[1].0, "backup = true")],
@@ -117,5 +117,5 @@ fn only_a_stateful_pool_needs_every_group_on_every_node() {
     };
     with(3, "").unwrap();
     with(2, "standby_stateless = true").unwrap();
-    assert_rejected(with(2, ""), &["every node must hold every group", "remove copies"]);
+    assert_rejected(with(2, ""), &["only from the groups that it holds", "remove copies"]);
 }

@@ -112,8 +112,8 @@ fn contradictory_keys_are_rejected() {
         (HTTP, "tls_alpn = 'h2'", "", ["tls_alpn", "does not support HTTP/2"]),
         (RELAY, "tls_alpn = 'h2'", "replay = true", ["tls_alpn", "needs HTTP/1"]),
         (RELAY, "tls_alpn = 'h2'", "standby = 'http'", ["tls_alpn", "needs HTTP/1"]),
-        (RELAY, "", "forward = true", ["pool \"web\" forwards", "remove forward"]),
-        (RELAY, route, "", ["pool \"other\" forwards", "remove forward"]),
+        (RELAY, "", "forward = true", ["(cluster.pool[0].forward)", "remove forward"]),
+        (RELAY, route, "", ["(cluster.pool[1].forward)", "remove forward"]),
     ] {
         let tables = pool("web", pool_keys) + &pool("other", "forward = true") + FENCE;
         assert_rejected(with("", &format!("{service}\n{keys}"), &tables), &words);

@@ -8,7 +8,7 @@ use std::{
 use contract::{KeyRing, KeyRingError};
 use strict_toml::read_text;
 
-use super::types::Secret;
+use crate::types::Secret;
 
 /// The source of a node's keys. The keys can be reloaded while the node is running.
 #[derive(Debug, Clone)]

@@ -5,7 +5,8 @@ use std::net::IpAddr;
 use engine::addr::Addr;
 
 use super::backend_address::InvalidBackend;
-use super::{IngressSettings, NodeConfig, checker::Checker};
+use crate::NodeConfig;
+use crate::checker::Checker;
 
 pub fn cross_check(config: &NodeConfig, check: &mut Checker) {
     let cluster = &config.cluster;
@@ -13,30 +14,9 @@ pub fn cross_check(config: &NodeConfig, check: &mut Checker) {
     for (index, (pool, vips)) in pools.filter(|(_, (pool, _))| pool.is_transparent) {
         let key = format!("cluster.pool[{index}].transparent");
         let is_dual_stack = vips.iter().any(Addr::is_ipv4) && !vips.iter().all(Addr::is_ipv4);
-        let conflicts = [
-            (
-                pool.is_direct(),
-                "cannot be used with direct server return",
-                "remove it; the backends already see the clients' addresses",
-            ),
-            (
-                cluster.groups > 1,
-                "does not work with groups, because a backend's replies could reach another group",
-                "use proxy_header instead, or remove cluster.groups",
-            ),
-            (
-                cluster.ingress == IngressSettings::Routed,
-                "does not work in routed mode, where no VIP can be a backend's gateway",
-                "use proxy_header instead, or remove cluster.ingress",
-            ),
-            (
-                is_dual_stack,
-                "cannot be used with both IPv4 and IPv6 clients, whose addresses keep their version",
-                InvalidBackend::UnlikeClients.hint(),
-            ),
-        ];
-        if let Some((_, message, hint)) = conflicts.into_iter().find(|(applies, ..)| *applies) {
-            check.fail(&key, message, hint);
+        if is_dual_stack {
+            let message = "cannot be used with both IPv4 and IPv6 clients, whose addresses keep their version";
+            check.fail(&key, message, InvalidBackend::UnlikeClients.hint());
             continue;
         }
 
@@ -99,15 +79,15 @@ mod tests {
         for (text, reason) in [
             (
                 good.replace("vip = [", "ingress = 'routed'\nvip = ["),
-                "does not work in routed mode",
+                "cannot be combined with routed mode",
             ),
             (good.replace("vip = '10.77.0.100'", ""), "both IPv4 and IPv6 clients"),
             (good.replace("'10.77.0.100'", "'fd77::100'"), "another IP version than some clients"),
             (good.replace("10.77.0.21", "10.77.0.2"), "is a node's machine"),
             (appliance_with("transparent = true\nforward = 'direct'"), "direct server return"),
-            (in_groups("transparent = true"), "does not work with groups"),
-            (in_groups("sticky_s = 1"), "does not work with groups"),
-            (host_with("sticky_s = 1\nreplay = true"), "decide when clients move"),
+            (in_groups("transparent = true"), "cannot be combined with groups"),
+            (in_groups("sticky_s = 1"), "cannot be combined with groups"),
+            (host_with("sticky_s = 1\nreplay = true"), "decides when clients move"),
             (host_with("sticky_s = 2678401"), "2678400"),
         ] {
             let message = read(&text).unwrap_err().to_string();

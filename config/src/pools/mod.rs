@@ -1,5 +1,13 @@
 //! Validates `[[cluster.pool]]`, the backend pools of `relay` services.
 
+pub(crate) mod backend_address;
+pub(crate) mod checks;
+pub(crate) mod direct;
+pub(crate) mod reachable;
+pub(crate) mod replay;
+pub(crate) mod standby;
+pub(crate) mod transparent;
+
 use std::{
     collections::{HashMap, HashSet},
     net::IpAddr,
@@ -10,14 +18,11 @@ use engine::{
     settings::{BackendConfig, Balance, PoolMode, PoolSettings, ProxyHeader, bounds},
 };
 
-use super::{
-    Cidr,
-    backend_address::BackendAddress,
-    checker::Checker,
-    direct::Forward,
-    replay,
-    schema::{BackendSection, PoolSection},
-};
+use self::backend_address::BackendAddress;
+use self::direct::Forward;
+use super::Cidr;
+use super::checker::Checker;
+use super::schema::{BackendSection, PoolSection};
 
 /// Maximum value of `servers`, the number of backends that one host name expands to.
 const MAX_PER_NAME: u32 = 64;
@@ -147,7 +152,7 @@ fn read_pool(
     pool
 }
 
-/// Reads the retry count, the timeouts and the slow start. The pool must already have its mode.
+/// Reads the retry count, the timeouts and the slow start.
 fn read_retries_and_timers(
     section: &PoolSection,
     key: &str,
@@ -157,9 +162,6 @@ fn read_retries_and_timers(
     if let Some(retries) = section.retries {
         let key = format!("{key}.retries");
         pool.retries = Some(check.range(&key, retries, 0, 100) as u8);
-        let is_allowed = matches!(pool.mode, PoolMode::Relay | PoolMode::Forward);
-        let message = "cannot be used with replay, a standby or direct server return";
-        check.require(is_allowed, &key, message, "remove it, and set connect_timeout_ms");
     }
 
     if let Some(ms) = section.connect_timeout_ms {
@@ -176,7 +178,7 @@ fn read_retries_and_timers(
     }
 }
 
-/// Reads the keys that keep clients on their backend. The pool must already have its mode and its algorithm.
+/// Reads the keys that keep clients on their backend. The pool must already have its algorithm.
 fn read_affinity(section: &PoolSection, key: &str, pool: &mut PoolSettings, check: &mut Checker) {
     if let Some(word) = &section.hash_by {
         let key = format!("{key}.hash_by");
@@ -194,28 +196,15 @@ fn read_affinity(section: &PoolSection, key: &str, pool: &mut PoolSettings, chec
     if let Some(seconds) = section.sticky_s {
         let key = format!("{key}.sticky_s");
         pool.sticky_us = u64::from(check.range(&key, seconds, 0, MAX_STICKY_S)) * 1_000_000;
-        let fails_over = matches!(pool.mode, PoolMode::Replay(_) | PoolMode::Standby(_));
-        let message = "cannot be used with replay or a standby, which decide when clients move";
-        check.require(!(pool.is_sticky() && fails_over), &key, message, "remove it");
     }
 
     pool.redispatch = section.redispatch.unwrap_or(true);
-    let moves_clients =
-        pool.has_single_writer() || matches!(pool.mode, PoolMode::Replay(_) | PoolMode::Standby(_));
-    let message =
-        "cannot be false with a single writer, replay or a standby, which decide when clients move";
-    check.require(
-        pool.redispatch || !moves_clients,
-        &format!("{key}.redispatch"),
-        message,
-        "remove it",
-    );
 }
 
-/// Returns the pool's mode. If the section selects several, a problem is reported.
+/// Returns the pool's mode. A section that selects several has a [conflict](crate::conflicts).
 fn mode(section: &PoolSection, key: &str, check: &mut Checker) -> PoolMode {
     let replay = replay::read(section, key, check).map(PoolMode::Replay);
-    let standby = super::standby::read(section, key, check).map(PoolMode::Standby);
+    let standby = standby::read(section, key, check).map(PoolMode::Standby);
     match section.forward {
         Forward::No => replay.or(standby).unwrap_or_default(),
         Forward::Direct => PoolMode::Direct,
@@ -355,9 +344,6 @@ fn check_single_writer(section: &PoolSection, key: &str, check: &mut Checker) {
         "a single writer is replaced only when it fails its health checks, but the pool has none";
     let hint = "add a check, such as check = \"connect\"";
     check.require(section.check.is_some(), &format!("{key}.balance"), message, hint);
-    let has_standby = !matches!(section.standby, replay::ProtocolSetting::Off);
-    let message = "a standby receives every write too, so the pool cannot have a single writer";
-    check.require(!has_standby, &format!("{key}.standby"), message, "remove standby or balance");
     let resets_backups = section.when_up.as_deref().is_some_and(|action| action != "keep");
     let message = "would reset the connections of a backend that is still the writer";
     check.require(

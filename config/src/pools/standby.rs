@@ -2,9 +2,8 @@
 
 use engine::settings::{PoolSettings, Replay, StandbySettings};
 
-use super::{
-    backend_address::BackendAddress, checker::Checker, direct::Forward, schema::PoolSection,
-};
+use crate::checker::Checker;
+use crate::schema::PoolSection;
 
 /// Returns the pool's standby settings, or `None` if it has no standby.
 pub fn read(section: &PoolSection, key: &str, check: &mut Checker) -> Option<StandbySettings> {
@@ -58,19 +57,10 @@ pub fn warnings(pools: &[PoolSettings]) -> impl Iterator<Item = String> {
     })
 }
 
-/// Rejects the settings that contradict a standby.
+/// Checks that the pool has suitable backends for a standby.
 fn check_pool(section: &PoolSection, key: &str, is_stateless: bool, check: &mut Checker) {
-    let standby_key = format!("{key}.standby");
-    let message = "forwarded connections are not buffered, so they cannot have a standby";
-    let hint = "remove forward or standby";
-    check.require(section.forward == Forward::No, &standby_key, message, hint);
-
-    let has_replay = section.replay.protocol(Replay::Http).is_some();
-    let hint = "remove replay or standby; see docs/backend-failover.md";
-    check.require(!has_replay, &standby_key, "a pool cannot use both replay and a standby", hint);
-
     if is_stateless {
-        let count = super::pools::backend_count(section);
+        let count = super::backend_count(section);
         let message = "a pool with a standby needs at least two backends";
         check.require(count != 1, &format!("{key}.backend"), message, "add a backend");
     } else {
@@ -83,7 +73,7 @@ fn check_stateful_backends(section: &PoolSection, key: &str, check: &mut Checker
     let backends_key = format!("{key}.backend");
     let opt_out = "set standby_stateless = true if the backends keep no state";
 
-    let count = super::pools::backend_count(section);
+    let count = super::backend_count(section);
     let message =
         format!("a pool with a standby needs exactly two backends, but this one has {count}");
     let hint = format!("list the active backend and then the standby, or {opt_out}");
@@ -98,21 +88,5 @@ fn check_stateful_backends(section: &PoolSection, key: &str, check: &mut Checker
         let message = "both backends must receive every connection";
         let hint = "remove backup; the second backend is the standby";
         check.require(!backend.backup, &format!("{key}.backup"), message, hint);
-
-        let is_name =
-            BackendAddress::read(&backend.address).is_ok_and(|address| !address.host.is_empty());
-        let message = "a DNS name could resolve to a server that has missed earlier writes";
-        let hint = format!("use an IP address, or {opt_out}");
-        check.require(!is_name, &format!("{key}.address"), message, &hint);
-    }
-}
-
-/// Rejects a stateful pool if `is_partial` is set, which means that some nodes do not hold every group. A node learns
-/// of a stale backend only from the groups that it holds.
-pub fn check_copies(pools: &[PoolSettings], is_partial: bool, check: &mut Checker) {
-    for PoolSettings { name, .. } in pools.iter().filter(|it| it.is_stateful()) {
-        let message = format!("pool \"{name}\" has a standby, so every node must hold every group");
-        let hint = "remove copies, or set standby_stateless = true if the backends keep no state";
-        check.require(!is_partial, "cluster.copies", message, hint);
     }
 }

@@ -9,7 +9,8 @@ use std::{
 use ::etcd::{Endpoint, Identity, Login, Tls, thread::Setup};
 use strict_toml::read_bytes;
 
-use super::{checker::Checker, schema::RegisterSection};
+use crate::checker::Checker;
+use crate::schema::RegisterSection;
 
 /// The default key prefix, which all clusters share.
 const PREFIX: &str = "/holdfast";
@@ -166,11 +167,9 @@ fn login(section: &RegisterSection, base: &Path, check: &mut Checker) -> Option<
 
 #[cfg(test)]
 mod tests {
-    use super::super::{
-        Register,
-        testing::{GOOD, read},
-    };
     use super::*;
+    use crate::Register;
+    use crate::testing::{GOOD, read};
 
     fn with_register(text: &str) -> Result<Etcd, String> {
         let file = format!("{GOOD}\n[register]\nkind = \"etcd\"\n{text}\n");

@@ -5,7 +5,9 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use engine::addr::Addr;
 
-use super::{Cidr, Node, NodeConfig, Peer, addresses::is_host_address, clients::is_host_name};
+use crate::addresses::is_host_address;
+use crate::services::clients::is_host_name;
+use crate::{Cidr, Node, NodeConfig, Peer};
 
 const EXPECTED: &str = "expected an address or host name, and a port, e.g. \"10.0.5.11:5432\", \
     \"[2001:db8::11]:5432\" or \

@@ -7,11 +7,9 @@ use engine::{
     settings::{Clients, Route, ServiceKind},
 };
 
-use super::{
-    checker::Checker,
-    pools::PoolIndex,
-    schema::{LogConnections, RouteSection, ServiceSection},
-};
+use crate::checker::Checker;
+use crate::pools::PoolIndex;
+use crate::schema::{LogConnections, RouteSection, ServiceSection};
 
 /// Parses the `allow`, `deny`, `proxy_from` and `route` keys of a service.
 pub fn clients(

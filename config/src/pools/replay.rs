@@ -5,7 +5,8 @@ use std::fmt;
 use engine::settings::{Replay, ReplaySettings, bounds};
 use serde::{Deserialize, Deserializer, de};
 
-use super::{checker::Checker, direct::Forward, schema::PoolSection};
+use crate::checker::Checker;
+use crate::schema::PoolSection;
 
 /// The value of the `replay` and `standby` keys.
 #[derive(Debug, Clone, Copy, Default)]
@@ -58,14 +59,7 @@ pub fn read(section: &PoolSection, key: &str, check: &mut Checker) -> Option<Rep
     // `true` means `"http"`, which replays only safe requests.
     let protocol = section.replay.protocol(Replay::Http);
     let is_on = protocol.is_some();
-    let message = "forwarded connections are not buffered, so they cannot be replayed";
-    let hint = "remove forward or replay";
-    check.require(
-        !is_on || section.forward == Forward::No,
-        &format!("{key}.replay"),
-        message,
-        hint,
-    );
+
     let mut replay = ReplaySettings::default();
     replay.is_http = protocol == Some(Replay::Http);
     if let Some(kib) = section.replay_kib {

@@ -1,5 +1,7 @@
 //! Validates `[register]`, which selects how the primary is decided.
 
+pub(crate) mod etcd;
+
 use std::{
     net::SocketAddr,
     path::{Path, PathBuf},
@@ -8,11 +10,9 @@ use std::{
 
 use serde::Serialize;
 
-use super::{
-    checker::Checker,
-    etcd::{self, Etcd},
-    schema::RegisterSection,
-};
+use self::etcd::Etcd;
+use super::checker::Checker;
+use super::schema::RegisterSection;
 
 /// The default parent directory for a voter's persistent state.
 const DIRECTORY: &str = "/var/lib/holdfast";
@@ -53,10 +53,10 @@ pub struct Fence {
 /// The register settings that must be identical on all nodes.
 #[derive(Debug, Clone, Serialize)]
 pub struct Common {
-    pub(super) kind: &'static str,
+    pub(crate) kind: &'static str,
     pub voters: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) key: Option<String>,
+    pub(crate) key: Option<String>,
 }
 
 impl Register {

@@ -5,14 +5,16 @@ use std::slice;
 use hw_profiles::{Attach, Profile};
 use serde::Serialize;
 
-use super::{Cidr, NodeConfig, addresses::link_key, checker::Checker};
+use crate::addresses::link_key;
+use crate::checker::Checker;
+use crate::{Cidr, NodeConfig};
 
 const TAP_DRIVER: &str = "net_tap";
 /// DPDK has 32 ports by default, and a bond needs one for itself and one for each member.
 const MAX_DPDK_PORTS: usize = 32;
 const MAX_MEMBERS: usize = 8;
 /// The names of the link ports in the status, the metrics and the log.
-pub(super) const LINK_NAMES: [&str; contract::MAX_LINKS] = ["link", "link2"];
+pub(crate) const LINK_NAMES: [&str; contract::MAX_LINKS] = ["link", "link2"];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
@@ -128,7 +130,7 @@ impl NodeConfig {
 }
 
 /// Checks the `device` key of the table `key`, and returns [`PortSettings::device`].
-pub(super) fn device(devices: &[String], key: &str, check: &mut Checker) -> String {
+pub(crate) fn device(devices: &[String], key: &str, check: &mut Checker) -> String {
     let hint =
         "expected an interface name, a PCI address or a socket path, depending on the profile";
     let is_named = !devices.is_empty() && devices.iter().all(|device| !device.trim().is_empty());
@@ -136,7 +138,7 @@ pub(super) fn device(devices: &[String], key: &str, check: &mut Checker) -> Stri
     devices.join("+")
 }
 
-pub(super) fn bond(
+pub(crate) fn bond(
     devices: &[String],
     mode: Option<&str>,
     key: &str,
@@ -161,7 +163,7 @@ pub(super) fn bond(
     Some(Bond { mode, members: devices.to_vec() })
 }
 
-pub(super) fn vlan(vlan: Option<u16>, device: &str, key: &str, check: &mut Checker) -> Option<u16> {
+pub(crate) fn vlan(vlan: Option<u16>, device: &str, key: &str, check: &mut Checker) -> Option<u16> {
     let vlan = check.range(&format!("{key}.vlan"), vlan?, 1, 4094);
     // Detect kernel VLAN interface names such as `eth0.120`. PCI addresses also have a dot, but contain a colon.
     let interface = device.rsplit_once('.').filter(|_| !device.contains(':'));
@@ -176,7 +178,7 @@ pub(super) fn vlan(vlan: Option<u16>, device: &str, key: &str, check: &mut Check
 }
 
 /// Checks that the ports have distinct devices, whose drivers support their settings.
-pub(super) fn cross_check(config: &NodeConfig, check: &mut Checker) {
+pub(crate) fn cross_check(config: &NodeConfig, check: &mut Checker) {
     let ports = config.ports();
     let mut used: Vec<(&String, &str)> = Vec::new();
     for port in &ports {

@@ -11,7 +11,9 @@ use engine::{
 use serde::Serialize;
 use worker_config::{Layout, PORTS_PER_GROUP, Split};
 
-use super::{Cidr, Cluster, MacAddress, Node, checker::Checker, schema::ClusterSection};
+use crate::checker::Checker;
+use crate::schema::ClusterSection;
+use crate::{Cidr, Cluster, MacAddress};
 
 /// The default of `node.home_after_s`.
 pub const HOME_AFTER_S: u32 = 60;
@@ -60,7 +62,7 @@ impl Cluster {
     }
 
     /// Returns the groups that have connections on any VIP that matches `is_used`.
-    pub(super) fn groups_at(&self, is_used: impl Fn(Addr) -> bool) -> Vec<u8> {
+    pub(crate) fn groups_at(&self, is_used: impl Fn(Addr) -> bool) -> Vec<u8> {
         (0..self.groups).filter(|group| self.vips_of(*group).any(&is_used)).collect()
     }
 
@@ -80,7 +82,7 @@ impl Cluster {
     }
 
     /// Returns a group's share of a pool.
-    pub(super) fn pool_of(
+    pub(crate) fn pool_of(
         &self,
         group: u8,
         pool: &PoolSettings,
@@ -138,15 +140,11 @@ pub fn keys(
 }
 
 /// Rejects settings that cannot work with several groups.
-pub fn cross_check(cluster: &Cluster, node: &Node, check: &mut Checker) {
+pub fn cross_check(cluster: &Cluster, check: &mut Checker) {
     let groups = u16::from(cluster.groups);
     if groups == 1 {
         return;
     }
-
-    let message = "moves all VIPs to one node, which conflicts with multiple groups";
-    let hint = "remove node.claim or cluster.groups";
-    check.require(node.claim.is_none(), "node.claim", message, hint);
 
     let shards = cluster.shards;
     let message = format!(
@@ -180,22 +178,8 @@ fn check_pools(cluster: &Cluster, check: &mut Checker) {
             sources(cluster, group, index, &vips, check);
         }
 
-        let count = groups.len() as u32;
-        if cluster.groups > 1 && pool.is_sticky() {
-            let message =
-                "does not work with groups, which could choose different backends for a client";
-            let hint = "use balance = \"source\" instead, or remove cluster.groups";
-            check.fail(&format!("cluster.pool[{index}].sticky_s"), message, hint);
-        }
-
-        if count > 1 && pool.has_single_writer() {
-            let message =
-                format!("{count} groups use this pool, and could choose different writers");
-            let hint = "set cluster.group_by = \"address\" and give the pool's services the vip of one group, or remove cluster.groups";
-            check.fail(&format!("cluster.pool[{index}].balance"), message, hint);
-        }
-
         // Each group gets a share of a backend's connection limit.
+        let count = groups.len() as u32;
         let lowest = pool.backends.iter().filter_map(|backend| backend.max_connections).min();
         if let Some(limit) = lowest
             && limit < count

@@ -1,5 +1,9 @@
 //! Validates `[[cluster.service]]` and builds the engine's service configuration.
 
+pub(crate) mod clients;
+pub mod content_loader;
+pub(crate) mod tls;
+
 use std::{
     collections::HashSet,
     net::IpAddr,
@@ -14,13 +18,11 @@ use engine::{
     },
 };
 
-use super::{
-    Cidr, ContentRoot, Rule,
-    checker::Checker,
-    clients, limits,
-    pools::PoolIndex,
-    schema::{Ports, ServiceSection},
-};
+use super::checker::Checker;
+use super::pools::PoolIndex;
+use super::schema::{Ports, ServiceSection};
+use super::{Cidr, ContentRoot, Rule};
+use crate::cluster::limits;
 
 /// Interval between keepalive probes, in microseconds. RFC 9293 3.8.4 does not specify one.
 const KEEPALIVE_INTERVAL_US: u64 = 15_000_000;

@@ -1,4 +1,4 @@
-//! Validates the `tls_*` keys, and rejects the configurations in which a failover could reuse an AEAD nonce.
+//! Validates the `tls_*` keys of a service.
 //!
 //! Certificates are not read here, so that a broken one cannot keep commands such as `holdfast drain` from using the
 //! file.
@@ -9,15 +9,15 @@ use std::{
 };
 
 use engine::{
-    settings::{CommitRule, ServiceKind, ServiceSettings, TlsSettings},
+    settings::{ServiceKind, ServiceSettings, TlsSettings},
     tls::Version,
 };
 use serde::{Serialize, Serializer};
 
-use super::{
-    Cluster, Encryption, Node, Register, Rule, checker::Checker, groups::pools_of,
-    schema::ServiceSection,
-};
+use crate::checker::Checker;
+use crate::cluster::groups::pools_of;
+use crate::schema::ServiceSection;
+use crate::{Cluster, Encryption, Node};
 
 /// The TLS settings of a service that must be identical on all nodes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -48,7 +48,7 @@ pub struct TlsFiles {
     pub crl: Option<PathBuf>,
 }
 
-fn has_tls(section: &ServiceSection) -> bool {
+pub fn has_tls(section: &ServiceSection) -> bool {
     !section.tls_cert_file.0.is_empty()
 }
 
@@ -144,35 +144,18 @@ fn settings(section: &ServiceSection, key: &str, check: &mut Checker) -> Service
     }
 }
 
-/// Rejects the settings that cannot be combined with TLS.
+/// Checks forward secrecy, and the protocols that each service offers.
 pub fn cross_check(
     sections: &[ServiceSection],
-    (cluster, node, register): (&Cluster, &Node, &Register),
+    cluster: &Cluster,
+    node: &Node,
     check: &mut Checker,
 ) {
     let is_encrypted = cluster.encryption != Encryption::None;
     let hint = "remove it, or remove cluster.encryption";
     let message = "has no effect on an unencrypted link";
     check.require(is_encrypted || !node.forward_secrecy, "node.forward_secrecy", message, hint);
-    let Some(first) = sections.iter().position(has_tls) else { return };
-    check.require(
-        is_encrypted,
-        "cluster.encryption",
-        "cannot be \"none\" with TLS, because the log carries the keys of all sessions",
-        "remove it, or set encryption = \"aes-256-gcm\"",
-    );
-    check.require(
-        cluster.commit.rule != Rule::None,
-        "cluster.commit.rule",
-        "cannot be \"none\" with TLS, because a new primary could reuse a nonce, which breaks the encryption",
-        "expected \"all\" or \"majority\"",
-    );
-    check.require(
-        register.prevents_split_brain() || cluster.tls_without_fence,
-        &format!("cluster.service[{first}].tls_cert_file"),
-        "TLS needs a witness, etcd or a fence, because two primaries would reuse nonces, which breaks the encryption",
-        "configure [register] as described in tls.md, or accept the risk with tls_without_fence = true in [cluster]",
-    );
+
     let services: BTreeMap<_, _> = cluster.services.iter().map(|it| (&it.name, it)).collect();
     for (index, section) in sections.iter().enumerate() {
         if let Some((service, tls)) =
@@ -190,12 +173,6 @@ fn check_service(
     key: &str,
     check: &mut Checker,
 ) {
-    check.require(
-        service.commit != CommitRule::Early,
-        &format!("{key}.commit"),
-        "cannot be \"early\" with TLS, because a new primary could reuse a nonce, which breaks the encryption",
-        "expected \"all\" or \"majority\"",
-    );
     let mut reject_h2 = |reason: String| {
         let is_valid = tls.alpn.iter().all(|protocol| protocol != "h2");
         check.require(is_valid, &format!("{key}.tls_alpn"), reason, "remove \"h2\"");
@@ -203,19 +180,11 @@ fn check_service(
     if matches!(service.kind, ServiceKind::Http { .. }) {
         reject_h2("the http service does not support HTTP/2".into());
     }
-    let pools =
-        || pools_of(service).into_iter().filter_map(|it| cluster.pools.get(usize::from(it)));
-    for pool in pools() {
+    let pools = pools_of(service).into_iter().filter_map(|it| cluster.pools.get(usize::from(it)));
+    for pool in pools {
         if pool.replay().is_some_and(|it| it.is_http) || pool.standby().is_some_and(|it| it.is_http)
         {
             reject_h2(format!("the backend failover of pool \"{}\" needs HTTP/1", pool.name));
         }
-    }
-    if let Some(pool) = pools().find(|pool| pool.forwards()) {
-        check.fail(
-            &format!("{key}.tls_cert_file"),
-            format!("cannot terminate TLS, because pool \"{}\" forwards packets", pool.name),
-            "remove forward from the pool, or terminate TLS on its backends",
-        );
     }
 }

@@ -5,17 +5,15 @@ use std::net::IpAddr;
 use serde::Serialize;
 use worker_config::{AddressConfig, Attachment, LAN, StaticRoute, Topology};
 
-use super::{
-    Bond, Cidr, IngressSettings, Lan, Node, NodeConfig,
-    addresses::{self, ADDRESS},
-    checker::Checker,
-    parts::on_network,
-    ports::{self, LINK_NAMES},
-    schema::{NetworkSection, StaticRouteSection},
-};
+use super::ports::{self, LINK_NAMES};
+use crate::addresses::{self, ADDRESS};
+use crate::checker::Checker;
+use crate::parts::on_network;
+use crate::schema::{NetworkSection, StaticRouteSection};
+use crate::{Bond, Cidr, Lan, Node, NodeConfig};
 
 /// Each packet searches the routes linearly.
-pub(super) const MAX_ROUTES: usize = 64;
+pub(crate) const MAX_ROUTES: usize = 64;
 
 /// A network other than the service LAN.
 #[derive(Debug, Clone, Serialize)]
@@ -86,11 +84,11 @@ impl Node {
 }
 
 impl Lan {
-    pub(super) fn address_configs(&self) -> impl Iterator<Item = AddressConfig> {
+    pub(crate) fn address_configs(&self) -> impl Iterator<Item = AddressConfig> {
         address_configs(&self.addresses, &self.gateways)
     }
 
-    pub(super) fn gateway_for(&self, address: IpAddr) -> Option<IpAddr> {
+    pub(crate) fn gateway_for(&self, address: IpAddr) -> Option<IpAddr> {
         gateway_for(&self.gateways, address)
     }
 }
@@ -103,7 +101,7 @@ fn gateway_for(gateways: &[IpAddr], address: IpAddr) -> Option<IpAddr> {
     gateways.iter().copied().find(|gateway| gateway.is_ipv4() == address.is_ipv4())
 }
 
-pub(super) fn networks(
+pub(crate) fn networks(
     sections: &[NetworkSection],
     lan: &Lan,
     check: &mut Checker,
@@ -159,7 +157,7 @@ fn reject_port_keys(section: &NetworkSection, key: &str, check: &mut Checker) {
     }
 }
 
-pub(super) fn routes(sections: &[StaticRouteSection], check: &mut Checker) -> Option<Vec<Route>> {
+pub(crate) fn routes(sections: &[StaticRouteSection], check: &mut Checker) -> Option<Vec<Route>> {
     let expected = "a network with prefix length, e.g. \"10.20.0.0/16\" or \"0.0.0.0/0\"";
     let mut routes = Vec::new();
     for (index, section) in sections.iter().enumerate() {
@@ -176,24 +174,11 @@ pub(super) fn routes(sections: &[StaticRouteSection], check: &mut Checker) -> Op
     routes.into_iter().collect()
 }
 
-pub(super) fn cross_check(config: &NodeConfig, check: &mut Checker) {
+pub(crate) fn cross_check(config: &NodeConfig, check: &mut Checker) {
     check_subnets(&config.node, check);
     check_gateways(config, check);
     for index in 0..config.node.routes.len() {
         check_route(config, index, check);
-    }
-    if config.node.networks.is_empty() {
-        return;
-    }
-
-    let cluster = &config.cluster;
-    for (key, is_set) in [
-        ("cluster.ingress", cluster.ingress != IngressSettings::Switch),
-        ("cluster.groups", cluster.groups > 1),
-        ("node.claim", config.node.claim.is_some()),
-    ] {
-        let hint = "remove it, or reach the other networks through node.lan.gateway";
-        check.require(!is_set, key, "is not supported together with node.network", hint);
     }
 }
 

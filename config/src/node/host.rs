@@ -6,13 +6,11 @@ use std::net::{IpAddr, SocketAddr};
 use serde::Serialize;
 use strict_toml::OneOrMore;
 
-use super::{
-    Cluster, IngressSettings,
-    addresses::{ADDRESS, is_host_address, peer_key},
-    checker::Checker,
-    error::Problem,
-    schema::{LanSection, LinkSection, NodeFile},
-};
+use crate::Cluster;
+use crate::addresses::{ADDRESS, is_host_address, peer_key};
+use crate::checker::Checker;
+use crate::error::Problem;
+use crate::schema::{LanSection, LinkSection, NodeFile};
 
 /// The addresses of the hosts, which carry the heartbeats and the log.
 #[derive(Debug, Clone, Serialize)]
@@ -71,9 +69,6 @@ fn check_keys(NodeFile { node, peer, .. }: &NodeFile, check: &mut Checker) {
     }
     if node.path_probe.is_some() {
         expect("node.path_probe", true, true);
-    }
-    if !node.network.is_empty() {
-        expect("node.network", true, false);
     }
     if !node.route.is_empty() {
         expect("node.route", true, false);
@@ -148,21 +143,8 @@ pub fn lift_send_limit(profile: &mut hw_profiles::Profile) {
     }
 }
 
-/// Rejects the features that need direct access to the LAN.
+/// Rejects a VIP that is one of the hosts' own addresses.
 pub fn cross_check(host: &Host, cluster: &Cluster, check: &mut Checker) {
-    let mut reject = |key: &str, reason: &str| {
-        let message = format!("does not work in host mode, because {reason}");
-        check.fail(key, message, "remove it, or give the node its own ports as in appliance.md");
-    };
-
-    if matches!(cluster.ingress, IngressSettings::Flood { .. }) {
-        reject("cluster.ingress", "flooding needs a virtual MAC address");
-    }
-    if cluster.groups > 1 {
-        let reason = "the host routes all VIPs to one primary; use a cluster for each group";
-        reject("cluster.groups", reason);
-    }
-
     for (index, vip) in cluster.vips.iter().enumerate() {
         let is_dedicated = vip.address != host.address && !host.peers.contains(&vip.address);
         let message = format!("{} is also a host's own address", vip.address);

@@ -1,6 +1,7 @@
 mod checks;
 mod direct;
 mod groups;
+mod learners;
 mod manual;
 mod names;
 mod networks;

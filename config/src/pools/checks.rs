@@ -7,7 +7,9 @@ use pem_file::PemReader;
 use serde::{Deserialize, Deserializer, de};
 use worker_config::{Authorities, Bytes, CheckKind, PoolCheck, Trust};
 
-use super::{checker::Checker, pools::names_of, schema::PoolSection};
+use super::names_of;
+use crate::checker::Checker;
+use crate::schema::PoolSection;
 
 /// Default interval between checks of a backend, in milliseconds.
 const EVERY_MS: u32 = 2000;

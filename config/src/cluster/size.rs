@@ -5,7 +5,8 @@
 
 use engine::settings::ServiceSettings;
 
-use super::{checker::Checker, schema::ServiceSection};
+use crate::checker::Checker;
+use crate::schema::ServiceSection;
 
 /// Four times the number of handshakes that a large forwarding service accepts without SYN cookies.
 const LARGE_BACKLOG: u32 = 100_000;

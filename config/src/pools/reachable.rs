@@ -7,7 +7,10 @@ use engine::addr::Addr;
 use engine::settings::PoolSettings;
 use worker_config::Topology;
 
-use super::{Cluster, Node, addresses::is_host_address, checker::Checker, schema::PoolSection};
+use crate::addresses::is_host_address;
+use crate::checker::Checker;
+use crate::schema::PoolSection;
+use crate::{Cluster, Node};
 
 /// Reports each off-link backend that has no gateway. This is nonfatal, because existing deployments may have such
 /// backends and must still start.

@@ -6,10 +6,8 @@ use engine::{
     settings::{AtLimit, Rate, ServiceLimits, ServiceSettings, SourceLimits, bounds},
 };
 
-use super::{
-    checker::Checker,
-    schema::{PerSourceSection, ServiceSection},
-};
+use crate::checker::Checker;
+use crate::schema::{PerSourceSection, ServiceSection};
 
 const MAX_CONNECTIONS: u32 = bounds::CONNECTIONS.max;
 const MAX_PER_S: u32 = bounds::RATE.max;

@@ -4,7 +4,9 @@ use std::path::Path;
 
 use hw_profiles::{Profile, ProfileError};
 
-use super::{addresses::link_key, error::Problem, schema::NodeSection};
+use crate::addresses::link_key;
+use crate::error::Problem;
+use crate::schema::NodeSection;
 
 #[derive(Debug, Clone)]
 pub struct Profiles {
@@ -29,7 +31,7 @@ impl Profiles {
             load("node", &section.profile, section.profile_file.as_deref(), base, warnings)?;
         if section.address.is_some() && section.profile_file.is_none() {
             // Every mbuf is resident from the start. The node computes how much memory EAL needs.
-            (lan.mempool.mbufs, lan.eal.memory_mib) = (3 * super::Host::GATE_FRAMES, 0);
+            (lan.mempool.mbufs, lan.eal.memory_mib) = (3 * crate::Host::GATE_FRAMES, 0);
         }
 
         let mut of_port = |key: String, name: Option<&str>, file: Option<&str>| match (name, file) {

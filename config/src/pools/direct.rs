@@ -8,11 +8,13 @@ use std::{
 
 use engine::{
     addr::Addr,
-    settings::{PoolSettings, PortRange, ProxyHeader, ServiceKind, ServiceSettings},
+    settings::{PoolSettings, PortRange, ServiceKind, ServiceSettings},
 };
 use serde::{Deserialize, Deserializer, de};
 
-use super::{Cidr, Cluster, IngressSettings, Node, checker::Checker, schema::ServiceSection};
+use crate::checker::Checker;
+use crate::schema::ServiceSection;
+use crate::{Cidr, Cluster, Node};
 
 /// Each direct backend adds a routing rule to the host, which the kernel searches linearly.
 const MAX_HOST_BACKENDS: usize = 1024;
@@ -101,10 +103,6 @@ pub fn pools(cluster: &Cluster, node: &Node, check: &mut Checker) {
     }
     for (index, pool) in cluster.pools.iter().enumerate().filter(|(_, pool)| pool.is_direct()) {
         let key = format!("cluster.pool[{index}]");
-        let message = "the backends of a direct pool receive the clients' original packets";
-        let hint = "remove proxy_header; the backends already see the client addresses";
-        let has_header = pool.proxy_header != ProxyHeader::None;
-        check.require(!has_header, &format!("{key}.proxy_header"), message, hint);
         backends(pool, &key, (node, &cluster.vips), check);
         let services = services_by_pool.remove(&index).unwrap_or_default();
         ports(&services, pool, &key, check);
@@ -159,11 +157,6 @@ fn host_mode(cluster: &Cluster, node: &Node, check: &mut Checker) {
     let Some(host) = &node.host else { return };
     let mut addresses = BTreeSet::new();
     for (index, pool) in cluster.pools.iter().enumerate().filter(|(_, pool)| pool.is_direct()) {
-        let key = format!("cluster.pool[{index}].forward");
-        let message = "direct server return does not work in routed mode";
-        let hint = "set forward = true, or remove cluster.ingress";
-        check.require(cluster.ingress != IngressSettings::Routed, &key, message, hint);
-
         let key = format!("cluster.pool[{index}].backend");
         for ip in pool.backends.iter().map(|backend| backend.endpoint.addr.to_ip()) {
             let message = format!(
@@ -185,10 +178,6 @@ fn host_mode(cluster: &Cluster, node: &Node, check: &mut Checker) {
 fn backends(pool: &PoolSettings, key: &str, (node, vips): (&Node, &[Cidr]), check: &mut Checker) {
     for backend in &pool.backends {
         let (ip, key) = (backend.endpoint.addr, format!("{key}.backend"));
-        let message =
-            format!("\"{}\" uses a host name, which may resolve to another network", backend.name);
-        let hint = "use the backend's IP address on the service LAN";
-        check.require(backend.host.is_empty(), &key, message, hint);
         let contains_backend = |subnet: &Cidr| subnet.contains(ip.to_ip());
         // In host mode, only the machine knows its networks.
         if !backend.host.is_empty()
