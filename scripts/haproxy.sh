@@ -1,4 +1,4 @@
-# HAProxy in TCP mode on both nodes of the lab, and keepalived, which gives one of them the VIP. Sourced by relay-drill.
+# HAProxy in TCP mode on both nodes of the lab, and keepalived, which gives one of them the VIP. Sourced by the relay drill.
 # shellcheck shell=bash disable=SC2154
 
 HAPROXY_ORDERS=9999 # the port on each node's loopback that takes orders

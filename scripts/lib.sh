@@ -66,13 +66,6 @@ need_programs() {
     [ ${#missing[@]} -eq 0 ] || die "required programs are missing; run 'apt install ${missing[*]}'"
 }
 
-# exec_drill NAME ARGUMENT…: replaces the shell with a drill of the harness.
-exec_drill() {
-    local drill=$PROFILE_DIR/drill
-    [ -x "$drill" ] || die "cannot find $drill; run 'scripts/setup --all' first"
-    exec "$drill" "$@"
-}
-
 # until_true SECONDS WHAT COMMAND…: polls COMMAND until it succeeds; dies naming WHAT at the deadline.
 until_true() {
     local seconds=$1 what=$2 deadline
@@ -89,16 +82,6 @@ signal_process() {
     local pid
     read -r pid _ <"$LAB_DIR/$1.pid"
     kill "-$2" "$pid"
-}
-# hold_back NODE SECONDS: it stands still for two thirds of that time, a few ms at a time.
-hold_back() {
-    local end=$(($(date +%s%N) + $2 * 1000000000))
-    while [ "$(date +%s%N)" -lt "$end" ]; do
-        signal_process "$1" STOP
-        sleep 0.008
-        signal_process "$1" CONT
-        sleep 0.004
-    done
 }
 
 # write_idle own|share|doze|rest|nap FILE: keys of a profile, for one with a core of its own, for one who shares it,

@@ -1,4 +1,4 @@
-# Ordinary servers behind relays, for demo and relay-drill; sourced, never run. Needs lib.sh, `lab up --backend`, and
+# Ordinary servers behind relays, for demo and the relay drill; sourced, never run. Needs lib.sh, `lab up --backend`, and
 # the addresses of `lab env`.
 # shellcheck shell=bash
 

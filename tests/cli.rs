@@ -308,15 +308,19 @@ fn events_are_followed_until_the_node_exits() {
 #[test]
 fn profiles_are_listed_and_shown() {
     let output = holdfast(&["profiles"], 0);
-    for name in ["af_packet", "tap", "memif", "ring", "i40e", "mlx5", "virtio"] {
+    for name in ["packet_socket", "net_af_packet", "net_tap", "ring", "i40e", "mlx5", "virtio"] {
         assert!(output.stdout.contains(name), "{name}");
     }
+    assert!(!output.stdout.lines().any(|line| line.starts_with("af_packet")));
+
+    // The older names remain as aliases, and in JSON.
     let shown = holdfast(&["profiles", "af_packet"], 0);
     let profile: toml::Value = toml::from_str(&shown.stdout).unwrap();
     assert_eq!(profile["device"]["driver"].as_str(), Some("packet_socket"));
     let all: serde_json::Value =
         serde_json::from_str(&holdfast(&["profiles", "--json"], 0).stdout).unwrap();
     assert!(all.as_array().unwrap().len() >= 10);
+    assert_eq!([&all[0]["name"], &all[1]["name"]], ["af_packet", "af_packet_dpdk"]);
 }
 
 #[test]

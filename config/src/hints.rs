@@ -174,7 +174,7 @@ const NODE: Hints = &[
     (&["state"], "use `priority` instead; the node with the higher value starts as primary"),
     (&["interface", "device", "address"], "set `device` and `address` in [node.lan]"),
     (&["gateway"], "move it to [node.lan]"),
-    (&["driver"], "set `profile = \"af_packet\"`; `holdfast profiles` lists the profiles"),
+    (&["driver"], "set `profile = \"packet_socket\"`; `holdfast profiles` lists the profiles"),
     (&["core", "cpus", "cpu", "nbthread"], "set `cores = [1]`"),
 ];
 

@@ -180,7 +180,8 @@ pub fn log(section: &LogSection, check: &mut Checker) -> Option<Log> {
 fn check_mtu(key: &str, mtu: u16, profile: &Profile, check: &mut Checker) {
     let device = &profile.device;
     let largest = device.jumbo.as_ref().unwrap_or(&device.standard).mtu;
-    let message = format!("profile \"{}\" does not support an MTU of {mtu} bytes", profile.name);
+    let message =
+        format!("profile \"{}\" does not support an MTU of {mtu} bytes", profile.display_name());
     let hint = format!("expected at most {largest}");
     check.require(device.frames(mtu).is_some(), key, message, &hint);
 }

@@ -1,4 +1,4 @@
-"""Repeats a load of stall-drill, and prints a line after each round: expensive.py LOAD
+"""Repeats a load of the stall drill, and prints a line after each round: expensive.py LOAD
 
 A load raises an exception if the lab's service misbehaves.
 """

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use crate::pci::PciId;
-use crate::profile::{IdleStrategy, Profile};
+use crate::profile::{IdleStrategy, Profile, display_name};
 use strict_toml::StrictError;
 
 const NIC: &str = include_str!("../profiles/base/nic.toml");
@@ -45,8 +45,8 @@ const BUILTIN: &[(&str, &[&str], &str)] = &[
 pub enum ProfileError {
     #[error(
         "unknown hardware profile `{name}`{}; expected one of: {}",
-        strict_toml::did_you_mean(name, names()),
-        names().collect::<Vec<_>>().join(", ")
+        strict_toml::did_you_mean(name, names().map(display_name)),
+        names().map(display_name).collect::<Vec<_>>().join(", ")
     )]
     UnknownName { name: String },
     #[error("cannot read the hardware profile {}: {source}", path.display())]
@@ -71,7 +71,7 @@ pub fn builtin() -> Vec<Profile> {
 }
 
 /// Returns the name of the built-in profile for a PCI NIC, if any. Other NICs can be used through their kernel
-/// interface with the `af_packet` profile.
+/// interface with the `packet_socket` profile.
 pub fn for_card(id: PciId) -> Option<&'static str> {
     names().find(|name| load(name, None).is_ok_and(|profile| profile.pci_ids.contains(&id)))
 }
@@ -157,6 +157,14 @@ mod tests {
     }
 
     #[test]
+    fn displayed_name_selects_the_same_profile() {
+        for profile in builtin() {
+            assert_eq!(load(profile.display_name(), None).unwrap().name, profile.name);
+        }
+        assert_eq!(load("af_packet_dpdk", None).unwrap().display_name(), "net_af_packet");
+    }
+
+    #[test]
     fn af_packet_does_not_bypass_nftables() {
         let device = load("af_packet_dpdk", None).unwrap().device;
         let argument = device.argument(1, "eth7", 2, 9000).unwrap();
@@ -187,8 +195,8 @@ mod tests {
 
     #[test]
     fn unknown_profile_suggests_closest_name() {
-        let message = load("af-packet", None).unwrap_err().to_string();
-        assert!(message.contains("did you mean `af_packet`?"), "{message}");
+        let message = load("net-af-packet", None).unwrap_err().to_string();
+        assert!(message.contains("did you mean `net_af_packet`?"), "{message}");
     }
 
     #[test]

@@ -129,7 +129,23 @@ pub struct LongSegments {
 /// The prefix of a device argument that selects our packet socket instead of a DPDK device.
 pub const PACKET_SOCKET: &str = "packet_socket";
 
+pub(crate) fn display_name(name: &str) -> &str {
+    match name {
+        "af_packet" => "packet_socket",
+        "af_packet_dpdk" => "net_af_packet",
+        "tap" => "net_tap",
+        "memif" => "net_memif",
+        _ => name,
+    }
+}
+
 impl Profile {
+    /// Returns the name to show to users. For a virtual device, that is its driver, whereas [`name`](Self::name) is the
+    /// older alias that JSON output keeps.
+    pub fn display_name(&self) -> &str {
+        display_name(&self.name)
+    }
+
     /// Returns whether the device is a kernel interface that may deliver GSO segments and partial checksums.
     pub fn takes_kernel_offloads(&self) -> bool {
         self.device.template.starts_with(PACKET_SOCKET)

@@ -1,4 +1,4 @@
-# The set-up of docs/backend-failover.md: each node's machine has a web server, too. Sourced by demo and replay-drill.
+# The set-up of docs/backend-failover.md: each node's machine has a web server, too. Sourced by demo and the replay drill.
 # shellcheck shell=bash disable=SC2034
 
 declare -A WEB_ADDRESS=([a]=10.77.0.21 [b]=10.77.0.22)

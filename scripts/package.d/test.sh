@@ -77,7 +77,7 @@ test_tarball() (
 test_bond() {
     say "a node on a bond"
     install -m 600 /dev/null "$ROOT/root/bond.toml"
-    sed -e "s/^secret = \"\"/secret = \"$(inside openssl rand -hex 32)\"/" -e 's/"af_packet"/"net_tap"/' \
+    sed -e "s/^secret = \"\"/secret = \"$(inside openssl rand -hex 32)\"/" -e 's/"packet_socket"/"net_tap"/' \
         -e 's/"eth1"/["m0", "m1"]\nbond = "active-backup"/' "$ROOT$1" >"$ROOT/root/bond.toml"
     declare -f say die until_true bond_is lose_bond_members >"$ROOT/root/bond.sh"
     quietly inside unshare --net bash -ec '. /root/bond.sh; lose_bond_members'

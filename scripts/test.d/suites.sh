@@ -18,7 +18,7 @@ SUITES=(
     "backends      backend failover by replay and by a standby"
     "clients       TLS clients, hostile loads and other TCP stacks"
     "recipes       the manual's recipes; needs kube-apiserver and kubectl, or micromamba"
-    "measurements  short runs of the benchmarks for lossy paths, commit rules and the performance page"
+    "measurements  short runs of the benchmarks for lossy paths and the performance page"
     "fuzz          a few seconds of each fuzz target"
     "debian13      the demo and bonds on Debian 13"
     "package       the package and the tarball in clean systems"
@@ -57,7 +57,7 @@ prepare_suites() {
     if [[ $* == *suite_recipes* ]]; then
         (
             # shellcheck source=/dev/null
-            . "$REPO/scripts/recipe-drill.d/servers.sh"
+            . "$REPO/scripts/drill.d/recipes.sh"
             step need_kubernetes
         )
     fi
@@ -140,35 +140,35 @@ suite_outages() {
 
 suite_production() {
     build_optimized
-    check_optimized production-drill
+    check_optimized drill production
 }
 
 suite_relays() {
     prepare_application_drills
-    check_optimized relay-drill --rounds 4
-    check_optimized relay-drill --forward --connections 20000
-    check_optimized relay-drill --beside-haproxy --rounds 2
-    check_optimized conntrackd-drill
-    check_optimized scale-out --seconds 3
+    check_optimized drill relay --rounds 4
+    check_optimized drill relay --forward --rounds 2
+    check_optimized drill relay --beside-haproxy --rounds 2
+    check_optimized drill conntrackd
+    check_optimized drill scale-out --seconds 3
 }
 
 suite_backends() {
     prepare_application_drills
-    check_optimized replay-drill --rounds 2
-    check_optimized standby-drill --rounds 4
+    check_optimized drill replay --rounds 2
+    check_optimized drill standby --rounds 4
 }
 
 suite_clients() {
     prepare_application_drills
-    check_optimized tls-drill --rounds 4
-    check_optimized stall-drill
-    check_optimized interop
+    check_optimized drill tls --rounds 4
+    check_optimized drill stall
+    check_optimized drill interop
 }
 
 suite_recipes() {
     step install_missing "${RECIPE_PACKAGES[@]}"
     prepare_application_drills
-    check_optimized recipe-drill
+    check_optimized drill recipe
 }
 
 suite_measurements() {
@@ -176,7 +176,6 @@ suite_measurements() {
     local -x LAB_DETECTION_MS=50
     build_optimized
     check_optimized goodput --runs 1 --seconds 2 --rtt 20 --loss 1 --lab-loss 1
-    check_optimized commit-rules --runs 1 --seconds 1 --delays 50
     check_optimized bench --quick --only page --page "$TARGET/page"
 }
 

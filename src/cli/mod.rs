@@ -1,5 +1,6 @@
 //! Command-line definitions and help text.
 
+mod groups;
 mod inspection;
 mod operations;
 mod reference;
@@ -9,6 +10,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
 
+pub use groups::parse;
 pub use inspection::*;
 pub use operations::*;
 pub use reference::*;

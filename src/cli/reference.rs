@@ -12,7 +12,7 @@ use clap::Args;
 #[command(after_help = "\
 Examples:
   holdfast profiles
-  holdfast profiles af_packet
+  holdfast profiles packet_socket
   holdfast profiles net_tap
   holdfast profiles --json | jq '.[] | {name, timers}'")]
 pub struct ProfilesArgs {

@@ -65,7 +65,7 @@ pub struct InitArgs {
     /// Port of the replication link, in the same form
     #[arg(long, value_name = "DEVICE", conflicts_with_all = ["add", "routed"], help_heading = "Appliance")]
     pub link: Option<String>,
-    /// Profile or driver, such as net_af_packet [default: that of free NICs, net_tap for a bridge, or af_packet]
+    /// Profile or driver, such as net_af_packet [default: that of free NICs, net_tap for a bridge, or packet_socket]
     #[arg(long, value_name = "NAME", requires = "lan", conflicts_with_all = ["join", "add", "routed"], help_heading = "Appliance")]
     pub profile: Option<String>,
     /// Router on the service LAN; repeat it for IPv4 and IPv6

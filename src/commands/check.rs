@@ -240,7 +240,7 @@ fn port_lines(config: &NodeConfig, mut line: impl FnMut(&str, String)) {
     let addresses = addresses.join(", ");
     let vlan = |vlan: Option<u16>| vlan.map_or(String::new(), |vlan| format!("VLAN {vlan} of "));
     let device = vlan(lan.vlan) + &lan.device;
-    line("lan", format!("{device} (profile {}), {addresses}", profiles.lan.name));
+    line("lan", format!("{device} (profile {}), {addresses}", profiles.lan.display_name()));
     for network in &node.networks {
         let addresses = Vec::from_iter(network.addresses.iter().map(ToString::to_string));
         let device = vlan(network.vlan) + &network.device;
@@ -252,7 +252,8 @@ fn port_lines(config: &NodeConfig, mut line: impl FnMut(&str, String)) {
     for (index, (link, profile)) in node.links.iter().zip(&profiles.links).enumerate() {
         let LinkSettings { device, address, mtu, .. } = link;
         let device = vlan(link.vlan) + device;
-        let description = format!("{device} (profile {}), {address}, MTU {mtu}", profile.name);
+        let description =
+            format!("{device} (profile {}), {address}, MTU {mtu}", profile.display_name());
         line(LinkSettings::name(index), description);
     }
 }

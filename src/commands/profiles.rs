@@ -40,7 +40,7 @@ pub fn profiles(args: &ProfilesArgs) -> anyhow::Result<ExitCode> {
             if json {
                 serde_json::to_string_pretty(&profile)? + "\n"
             } else {
-                toml::to_string(&profile)?
+                toml::to_string(&Profile { name: profile.display_name().into(), ..profile })?
             }
         }
         (None, json) => {
@@ -54,7 +54,7 @@ pub fn profiles(args: &ProfilesArgs) -> anyhow::Result<ExitCode> {
 
 fn list_json(profiles: &[Profile], nics: &[Nic]) -> serde_json::Result<String> {
     let listed = profiles.iter().map(|profile| {
-        let nics = nics.iter().filter(|nic| nic.profile == profile.name).collect();
+        let nics = nics.iter().filter(|nic| nic.profile == profile.display_name()).collect();
         ProfileEntry { profile, cards: nics }
     });
     Ok(serde_json::to_string_pretty(&listed.collect::<Vec<_>>())? + "\n")
@@ -64,7 +64,7 @@ fn list(profiles: &[Profile], nics: &[Nic]) -> String {
     let mut table = Table::with_headings(&["NAME", "DRIVER", "DETECTION", "MEMORY", "DESCRIPTION"]);
     for profile in profiles {
         table.row([
-            profile.name.clone(),
+            profile.display_name().into(),
             profile.device.driver.clone(),
             format!("{} ms", profile.timers.detection_timeout_ms),
             if profile.eal.hugepages { "hugepages" } else { "regular" }.into(),
@@ -72,9 +72,8 @@ fn list(profiles: &[Profile], nics: &[Nic]) -> String {
         ]);
     }
     let mut text = table.render(0);
-    text += "\nA driver's name also selects its profile, as in: profile = \"net_tap\"\n";
     if !nics.is_empty() {
-        text += "\nNICs in this machine (af_packet works with any interface):\n\n";
+        text += "\nNICs in this machine (packet_socket works with any interface):\n\n";
         let mut table = Table::with_headings(&["INTERFACE", "ADDRESS", "KERNEL DRIVER", "PROFILE"]);
         for nic in nics {
             let interfaces = nic.interfaces.join(",");
@@ -143,7 +142,7 @@ fn names(directory: &Path) -> Vec<String> {
 }
 
 /// The profile for NICs that have no DPDK driver.
-pub const WITHOUT_DPDK: &str = "af_packet";
+pub const WITHOUT_DPDK: &str = "packet_socket";
 /// The VMBus class ID of network devices.
 const VMBUS_NETWORK: &str = "{f8615163-df3e-46c5-913f-f2d2f965ed0e}";
 
@@ -193,7 +192,7 @@ mod tests {
             [
                 "INTERFACE ADDRESS KERNEL DRIVER PROFILE",
                 "eth0 0000:00:03.0 virtio-pci virtio",
-                "enp4s0 0000:04:00.0 r8169 af_packet",
+                "enp4s0 0000:04:00.0 r8169 packet_socket",
                 "- 0000:3b:00.0 vfio-pci ixgbe",
                 "- 0000:3b:00.1 - ixgbe",
                 "eth1 7ad3 hv_netvsc netvsc",

@@ -1,4 +1,4 @@
-//! Interfaces that a node shares with the kernel (`af_packet`).
+//! Interfaces that a node shares with the kernel (`packet_socket`).
 
 use super::Outcome;
 use super::netdev::{self, Features, Link};

@@ -119,7 +119,7 @@ impl<'a> Nic<'a> {
         let interface = self.interfaces().into_iter().next();
         let interface = toml::Value::from(interface.unwrap_or_else(|| "its interface".into()));
         let mut fix =
-            format!("keep the kernel driver: profile = \"af_packet\", device = {interface}");
+            format!("keep the kernel driver: profile = \"packet_socket\", device = {interface}");
         let mut condition = "";
         if self.lacks_iommu() {
             condition = "without an IOMMU, ";
@@ -375,7 +375,7 @@ mod tests {
         let nic = Nic::find(ADDRESS, &profile, &machine.system).unwrap();
         let Refusal { message, fix } = nic.bind_for_dpdk().unwrap_err();
         assert!(message.contains("the kernel module igb_uio, which this kernel does not provide"));
-        assert!(fix.contains("profile = \"af_packet\", device = \"eth1\""), "{fix}");
+        assert!(fix.contains("profile = \"packet_socket\", device = \"eth1\""), "{fix}");
         machine.write(list, "updates/dkms/igb_uio.ko.xz: kernel/drivers/uio/uio.ko\n");
         assert!(nic.unsupported_reason().is_none());
         let lockdown = "sys/kernel/security/lockdown";

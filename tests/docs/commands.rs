@@ -51,8 +51,7 @@ fn flag(word: &str) -> Option<&str> {
 /// Checks the arguments of a program against its help, which `command` selects.
 fn check_program(command: &[&str], arguments: &[&str]) -> Result<(), String> {
     let help = stdout_of(Command::new(tool_path(command[0])).args(&command[1..]).arg("--help"));
-    let subcommands =
-        help.split_once("\nCommands:\n").map(|(_, rest)| rest.split("\n\n").next().unwrap());
+    let subcommands = between(&help, "<COMMAND>\n", "\nOptions:\n");
     let positional = between(&help, "\nArguments:\n", "\nOptions:\n").unwrap_or_default();
     let actions = positional.split_once("ossible values:").unwrap_or_default().1;
     let options = help.lines().map(str::trim_start).filter(|line| line.starts_with('-'));
@@ -93,8 +92,13 @@ fn check_script(path: &str, arguments: &[&str]) -> Result<(), String> {
     let parts = fs::read_dir(file.with_extension("d")).into_iter().flatten();
     let files = parts.map(|part| part.unwrap().path()).chain([file]);
     let source: String = files.filter_map(|file| fs::read_to_string(file).ok()).collect();
-    if source.contains("exec_drill ") && !arguments.is_empty() {
-        return check_program(&["drill", path.trim_start_matches("scripts/")], arguments);
+    if path == "scripts/drill" {
+        let is_default =
+            arguments.first().is_some_and(|word| flag(word).is_some() && *word != "--help");
+        return check_program(
+            if is_default { &["drill", "failover"] } else { &["drill"] },
+            arguments,
+        );
     }
     // The remaining words of `lab exec` belong to another program.
     let own = arguments.iter().take_while(|word| **word != "exec");

@@ -24,7 +24,7 @@ const HOST_MODE: Tables = &[
     ("[peer]", &["name = 'b'", "address = '192.0.2.12'"]),
 ];
 const APPLIANCE: Tables = &[
-    ("[node]", &["name = 'left'", "profile = 'af_packet'"]),
+    ("[node]", &["name = 'left'", "profile = 'packet_socket'"]),
     ("[node.lan]", &["device = 'eth1'", "address = '192.0.2.11/24'"]),
     ("[node.link]", &["device = 'eth2'", "address = '10.78.0.1/24'"]),
     ("[peer]", &["name = 'right'", "lan = '192.0.2.12'", "link = '10.78.0.2'"]),

@@ -103,7 +103,7 @@ pub fn check_backup_timeout(
 /// The hint for running the LAN and the link over a single cable.
 const ONE_NIC: &str = "a NIC can be opened only once. Create VLAN interfaces in the kernel instead: \
     ip link add link eth0 name eth0.120 \
-     type vlan id 120; then set device = \"eth0.120\" and profile = \"af_packet\", omit vlan, and do the same for \
+     type vlan id 120; then set device = \"eth0.120\" and profile = \"packet_socket\", omit vlan, and do the same for \
      the other port";
 
 /// Validates the replication links. Each link needs its own port.

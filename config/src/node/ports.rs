@@ -228,7 +228,7 @@ fn check_bridge(port: &PortSettings<'_>, check: &mut Checker) {
     let Some(bridge) = port.bridge else { return };
     let key = format!("{}.bridge", port.key);
 
-    let message = format!("profile \"{}\" creates no TAP device", port.profile.name);
+    let message = format!("profile \"{}\" creates no TAP device", port.profile.display_name());
     check.require(port.is_tap(), &key, message, "remove it, or set profile = \"net_tap\"");
 
     let hint = "use a single TAP device, and bond the bridge's uplinks in the kernel";

@@ -352,8 +352,8 @@ fn mtu_must_be_supported_by_the_profile() {
 
 #[test]
 fn unknown_profile_suggests_closest_name() {
-    let message = error_with("profile = \"af_packet\"", "profile = \"afpacket\"");
-    assert_contains(&message, &["node.profile", "did you mean `af_packet`?"]);
+    let message = error_with("profile = \"af_packet\"", "profile = \"packetsocket\"");
+    assert_contains(&message, &["node.profile", "did you mean `packet_socket`?"]);
 }
 
 #[test]

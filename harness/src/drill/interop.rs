@@ -1,4 +1,4 @@
-//! `scripts/interop`: other people's clients, scanners and floods find what they expect, and leave nothing behind.
+//! `scripts/drill interop`: other people's clients, scanners and floods find what they expect, and leave nothing behind.
 
 use harness::*;
 

@@ -1,4 +1,4 @@
-//! The drills, which repeat faults under load. `scripts/drill` and its siblings run the subcommand of the same name.
+//! The drills, which repeat faults under load. `scripts/drill` runs this program.
 
 #![allow(clippy::unwrap_used)]
 
@@ -21,26 +21,18 @@ use std::process::ExitCode;
 use clap::Parser;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
+/// Repeat faults under load. Without a name, scripts/drill runs the drill `failover`
 #[derive(Parser)]
-#[command(multicall = true, args_override_self = true)]
+#[command(name = "drill", args_override_self = true)]
 enum Drill {
-    #[command(name = "drill")]
     Failover(Box<failover::Args>),
-    #[command(name = "relay-drill")]
     Relay(relay::Args),
-    #[command(name = "replay-drill")]
     Replay(replay::Args),
-    #[command(name = "standby-drill")]
     Standby(standby::Args),
-    #[command(name = "tls-drill")]
     Tls(tls::Args),
-    #[command(name = "stall-drill")]
     Stall(stall::Args),
-    #[command(name = "recipe-drill")]
     Recipe(recipe::Args),
-    #[command(name = "production-drill")]
     Production(production::Args),
-    #[command(name = "conntrackd-drill")]
     Conntrackd(conntrackd::Args),
     /// A child process of the production drill.
     #[command(hide = true)]
@@ -56,7 +48,7 @@ fn positive() -> clap::builder::RangedU64ValueParser {
 
 /// Exits with 0 only if every check has passed.
 fn main() -> ExitCode {
-    let drill = Drill::try_parse_from(std::env::args_os().skip(1)).unwrap_or_else(|error| {
+    let drill = Drill::try_parse().unwrap_or_else(|error| {
         let _ = error.print();
         let is_interop = std::env::args_os().nth(1).is_some_and(|name| name == "interop");
         std::process::exit(error.exit_code().min(if is_interop { 2 } else { 1 }))

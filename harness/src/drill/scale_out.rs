@@ -1,4 +1,4 @@
-//! `scripts/scale-out`: measures how the capacity of routed mode grows with the number of nodes.
+//! `scripts/drill scale-out`: measures how the capacity of routed mode grows with the number of nodes.
 
 use std::fs;
 use std::io::{Read, Write};

@@ -1,4 +1,4 @@
-//! `scripts/stall-drill`: expensive clients cannot stall a poll loop. `clients/expensive.py` has the loads.
+//! `scripts/drill stall`: expensive clients cannot stall a poll loop. `clients/expensive.py` has the loads.
 
 use harness::{Lab, Service, require};
 

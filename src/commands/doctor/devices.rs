@@ -172,7 +172,7 @@ fn pci(port: &Port<'_>, config: &NodeConfig, system: &System, report: &mut Repor
             }
             None => NO_FREE_PORT_HINT.to_owned(),
         };
-        let profile = &port.profile.name;
+        let profile = port.profile.display_name();
         let message =
             format!("PCI device {device} not found; profile {profile} requires a PCI address");
         report.error(area, message, fix);
@@ -222,7 +222,7 @@ fn binding(
             "cannot bind {address} for DPDK without also binding {siblings}: they share an IOMMU group"
         );
         let fix =
-            "keep the kernel driver (profile = \"af_packet\"), or move the NIC to another slot";
+            "keep the kernel driver (profile = \"packet_socket\"), or move the NIC to another slot";
         report.error(area, message, fix);
     } else if nic.is_ready() {
         report.ok(area, format!("{address} {state}"));
@@ -330,7 +330,7 @@ mod tests {
         let machine = Machine::empty();
         interface(&machine, "lan0", "0x1002");
         interface(&machine, "link0", "0x1003");
-        let report = check(&machine, "af_packet");
+        let report = check(&machine, "packet_socket");
         assert_eq!(messages(&report, Severity::Error), [""; 0]);
         assert_eq!(
             messages(&report, Severity::Note),
@@ -340,7 +340,7 @@ mod tests {
             ]
         );
         fs::remove_dir_all(machine.path("sys/class/net/lan0")).unwrap();
-        let report = check(&machine, "af_packet");
+        let report = check(&machine, "packet_socket");
         let errors = messages(&report, Severity::Error);
         assert!(errors[0].contains("lan0 does not exist; available interfaces: link0"));
     }

@@ -39,7 +39,7 @@ fn check_built_in(required: &[String], report: &mut Report) {
         if is_built_in(name) {
             report.ok(AREA, format!("driver {name} is built in"));
         } else {
-            let remedy = "install Holdfast's Debian package, or use the af_packet profile";
+            let remedy = "install Holdfast's Debian package, or use the packet_socket profile";
             report.error(AREA, format!("driver {name} is not part of this static build"), remedy);
         }
     }

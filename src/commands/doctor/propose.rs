@@ -152,7 +152,7 @@ impl Port {
             && profile.device.frames(1500).is_some()
     }
 
-    /// Returns the port's profile and device, and the device to use with `af_packet` if that differs.
+    /// Returns the port's profile and device, and the device to use with `packet_socket` if that differs.
     fn settings(&self, use_dpdk: bool) -> (&str, &str, Option<&str>) {
         match (&self.nic, &self.interface) {
             (Some((address, profile)), interface) if use_dpdk || interface.is_none() => {
@@ -184,7 +184,7 @@ fn toml(lan: &Port, link: &Port, system: &System) -> String {
         name.map_or(String::new(), |name| format!("with {WITHOUT_DPDK}: {}", quoted(name)))
     };
     let profile_comment = match use_dpdk {
-        true => "or \"af_packet\": slower, but shares the ports with the kernel",
+        true => "or \"packet_socket\": slower, but shares the ports with the kernel",
         false => "",
     };
     let rows = [
@@ -202,7 +202,7 @@ fn toml(lan: &Port, link: &Port, system: &System) -> String {
         ("address", quoted("192.0.2.11/24"), "an unused address in your network"),
         ("gateway", quoted("192.0.2.1"), "your router"),
         ("\n[node.link]", String::new(), ""),
-        ("profile", quoted(link_override), "omit with af_packet"),
+        ("profile", quoted(link_override), "omit with packet_socket"),
         ("device", quoted(link_device), &alternative(link_interface)),
         ("address", quoted("10.78.0.1/24"), "10.78.0.2/24 on the other machine"),
     ];

@@ -111,6 +111,6 @@ impl PortSpec<'_> {
 
     fn mtu_error(&self) -> String {
         let PortSettings { profile, mtu, .. } = self.settings;
-        format!("profile {} does not support an MTU of {mtu}", profile.name)
+        format!("profile {} does not support an MTU of {mtu}", profile.display_name())
     }
 }

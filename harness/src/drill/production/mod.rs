@@ -1,4 +1,4 @@
-//! `scripts/production-drill`: a crash and routine operations at the size of a real site.
+//! `scripts/drill production`: a crash and routine operations at the size of a real site.
 //!
 //! A [`Site`] runs each [`Step`] while every [`Load`] checks its own connections, and the [`Watch`]
 //! checks the nodes. For another kind of client, add a service in `config.rs` and a load in

@@ -1,4 +1,4 @@
-//! `scripts/recipe-drill`: runs the files in `docs/recipes`. `scripts/recipe-drill.d/servers.sh` has their servers.
+//! `scripts/drill recipe`: runs the files in `docs/recipes`. `scripts/drill.d/recipes.sh` has their servers.
 
 mod databases;
 mod web;
@@ -7,7 +7,7 @@ use harness::{Client, Fault, Lab, elapse, eventually, items, require};
 use serde_json::Value;
 
 const NAMES: [&str; 5] = ["patroni", "galera", "redis", "kubernetes", "https"];
-const SERVERS: &str = r#". "$REPO/scripts/recipe-drill.d/servers.sh""#;
+const SERVERS: &str = r#". "$REPO/scripts/drill.d/recipes.sh""#;
 
 /// Run the recipes against real servers and clients. Kill the primary node under load, and then make backends fail
 #[derive(clap::Args)]

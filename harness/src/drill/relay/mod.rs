@@ -1,7 +1,6 @@
-//! `scripts/relay-drill`: ordinary servers and their clients must not notice that one primary after the other dies.
+//! `scripts/drill relay`: ordinary servers and their clients must not notice that one primary after the other dies.
 
 mod beside;
-mod many;
 
 use std::cell::Cell;
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -31,9 +30,6 @@ pub struct Args {
     /// Compare with HAProxy and keepalived under retrying clients. Each round also adds, drains and kills backends
     #[arg(long)]
     beside_haproxy: bool,
-    /// Instead open this many connections, kill the primary once, and check each connection
-    #[arg(long, value_parser = crate::positive().range(1..=1_000_000))]
-    connections: Option<u64>,
 }
 
 impl Args {
@@ -78,9 +74,6 @@ fn postgres(lab: &Lab) -> Backend {
 }
 
 pub fn run(args: &Args) -> bool {
-    if let Some(connections) = args.connections {
-        return many::run(args, connections);
-    }
     require("need_programs pg_ctlcluster:postgresql nginx:nginx-light redis-check-rdb:redis-tools");
     if args.beside_haproxy {
         return beside::run(args);

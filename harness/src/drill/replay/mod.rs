@@ -1,4 +1,4 @@
-//! `scripts/replay-drill`: unmodified backends die in the middle of a response.
+//! `scripts/drill replay`: unmodified backends die in the middle of a response.
 
 mod clients;
 mod servers;

@@ -1,4 +1,4 @@
-//! `scripts/standby-drill`: either backend of a pool with a hot standby can continue alone.
+//! `scripts/drill standby`: either backend of a pool with a hot standby can continue alone.
 
 mod loads;
 

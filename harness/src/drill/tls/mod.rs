@@ -1,4 +1,4 @@
-//! `scripts/tls-drill`: TLS sessions, handshakes and tickets survive takeovers, floods and renewals.
+//! `scripts/drill tls`: TLS sessions, handshakes and tickets survive takeovers, floods and renewals.
 
 mod clients;
 mod servers;

@@ -99,16 +99,16 @@ fn vm_suggestion_offers_dpdk_and_af_packet() {
     let lines = lines.unwrap();
     let expected = r#"[node]
 name = "left"                                    # "right" on the other machine
-profile = "virtio"                               # or "af_packet": slower, but shares the ports with the kernel
+profile = "virtio"                               # or "packet_socket": slower, but shares the ports with the kernel
 cores = [3]
 
 [node.lan]
-device = "0000:00:04.0"                          # with af_packet: "eth1"
+device = "0000:00:04.0"                          # with packet_socket: "eth1"
 address = "192.0.2.11/24"                        # an unused address in your network
 gateway = "192.0.2.1"                            # your router
 
 [node.link]
-device = "0000:00:05.0"                          # with af_packet: "eth2"
+device = "0000:00:05.0"                          # with packet_socket: "eth2"
 address = "10.78.0.1/24"                         # 10.78.0.2/24 on the other machine
 "#;
     assert_eq!(lines, expected);
@@ -207,7 +207,7 @@ fn free_devices_are_suggested_for_missing_ones() {
     machine.nic("0000:00:04.0", VIRTIO, "virtio-pci", "lan0", "1");
     machine.nic("0000:00:05.0", VIRTIO, "virtio-pci", "eth2", "1");
     for (profile, expected) in
-        [("af_packet", &["eth2"][..]), ("virtio", &["0000:00:04.0", "0000:00:05.0"])]
+        [("packet_socket", &["eth2"][..]), ("virtio", &["0000:00:04.0", "0000:00:05.0"])]
     {
         let config = testing::config_with_profile(profile);
         assert_eq!(devices(&config.profiles.lan, &config, &machine.system), expected);
