@@ -7,13 +7,14 @@ e1000      like e1000e, with e1000 NICs
 vmxnet3    like e1000e, with vmxnet3 NICs; TSO is enabled on only one machine, and each machine loses power in turn
 virtio     like vmxnet3, with virtio NICs
 no-iommu   virtio NICs with DPDK and no IOMMU; the primary loses power and reboots
-kernel     NICs with kernel drivers (af_packet); each machine shuts down and boots in turn
+kernel     NICs with kernel drivers (packet_socket); each machine shuts down and boots in turn
 cable      the LAN cable of the primary is temporarily unplugged
 power      both machines lose power simultaneously, without having been prepared by `doctor --fix`
 groups     two groups with forwarding and replay; one machine loses power while an HTTP backend is killed
 networks   two networks, with an active-backup and an LACP bond; the primary loses each member, a network, and power
 lacp       the LAN is an LACP bond with two queues; a member goes silent, and the primary loses power
 host       host mode as in docs/getting-started.md; a PostgreSQL session survives a power cut of each machine
+ansible    the playbook in docs/examples/ansible installs a pair and a witness, and upgrades them twice under load
 package    the package is installed, then upgraded and removed while the node is serving clients
 '
 VIP=192.0.2.100 HTTP_PORT=80
@@ -90,7 +91,7 @@ case_no_iommu() {
 }
 case_kernel() {
     machines_up
-    install_pair af_packet "$(interface_of lan e1000e)" "$(interface_of link e1000e)"
+    install_pair packet_socket "$(interface_of lan e1000e)" "$(interface_of link e1000e)"
     start_pair
     check_services
     local node
@@ -162,9 +163,10 @@ case_package() {
     check_clients "package removal"
 }
 # The same with a higher version.
-newer_package() {
+newer_package() { # newer_package [SUFFIX]
+    rm -rf "$WORK/newer"
     dpkg-deb -R "$PACKAGE" "$WORK/newer"
-    sed -i 's/^Version: .*/&+later/' "$WORK/newer/DEBIAN/control"
+    sed -i "s/^Version: .*/&+${1:-later}/" "$WORK/newer/DEBIAN/control"
     dpkg-deb -Zgzip --root-owner-group -b "$WORK/newer" "$WORK/newer.deb" >/dev/null
 }
 

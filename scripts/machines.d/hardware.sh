@@ -12,10 +12,11 @@ own() { echo "$MACHINES_DIR/$(kind)/$1"; }
 
 in_net() { ip netns exec hfm-net "$@"; }
 
-number() { # number NODE: 1 or 2
+number() { # number NODE: 1 or 2, or 3 for the witness that one case adds
     case $1 in
     left) echo 1 ;;
     right) echo 2 ;;
+    witness) echo 3 ;;
     *) die "unknown machine '$1': expected 'left' or 'right'" ;;
     esac
 }
@@ -210,7 +211,7 @@ cards() {
 }
 
 down() {
-    [ ! -e "$MACHINES_DIR/kind" ] || cut_power "${NODES[@]}"
+    [ ! -e "$MACHINES_DIR/kind" ] || cut_power "${NODES[@]}" witness
     rm -f "$MACHINES_DIR/kind"
     local space
     for space in hfm-backend hfm-client hfm-net; do

@@ -5,7 +5,7 @@
 # Debian's packages in it, beside those that holdfast depends on.
 CONTENTS=(
     linux-image-amd64 initramfs-tools systemd-sysv dbus udev kmod openssh-server ca-certificates
-    pciutils iproute2 iputils-ping ethtool tcpdump curl jq openssl procps less
+    pciutils iproute2 iputils-ping ethtool tcpdump curl jq openssl procps less python3-apt xz-utils
 )
 
 # image PACKAGE: makes $DISK, unless it is there and was made in the same way for a package with the same needs.
@@ -68,7 +68,7 @@ settings() {
     rm -f "$root/etc/hostname"
     cat >"$root/etc/systemd/network/10-management.network" <<END
 [Match]
-MACAddress=$(management_mac 1) $(management_mac 2)
+MACAddress=$(management_mac 1) $(management_mac 2) $(management_mac 3)
 [Network]
 DHCP=ipv4
 LinkLocalAddressing=no
