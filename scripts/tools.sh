@@ -8,7 +8,7 @@ need_cargo_tool() {
     local name=$1 version=$2
     use_rust
     PATH=$TOOLS/bin:$PATH
-    [ "$("$name" --version 2>/dev/null)" != "$name $version" ] || return 0
+    [[ $("$name" --version 2>/dev/null) != "$name "?(v)"$version" ]] || return 0
     say "installing: $name $version (this takes several minutes)"
     # Optimization would add far more build time than it saves in run time.
     CARGO_PROFILE_RELEASE_OPT_LEVEL=0 CARGO_PROFILE_RELEASE_LTO=off CARGO_PROFILE_RELEASE_CODEGEN_UNITS=16 \

@@ -67,8 +67,8 @@ build_tarball() {
     install -Dm 644 -t "$tree/share/man/man1" "$made"/man/*
     rm "$tree"/share/man/man1/holdfast-perf*
     install -Dm 644 -t "$tree/share/bash-completion/completions" "$made/bash/holdfast"
-    install -Dm 644 -t "$doc" LICENSE CHANGELOG.md docs/*.md docs/*.png docs/*.svg
-    cp -r docs/examples docs/monitoring docs/recipes "$doc"
+    install -Dm 644 -t "$doc" LICENSE
+    cp -r "$made/manual/." "$doc"
     cp scripts/package.d/node.toml "$doc/examples"
     library_notices "$doc/licenses"
     crate_notices "$doc/licenses/crates"

@@ -42,6 +42,7 @@ test_package() (
     [ ! -e "$ROOT$NODE" ] || die "the package configures a node"
     inside holdfast --version
     inside holdfast-perf --version
+    check_manual /usr/share/doc/holdfast
     inside install -m 600 "$EXAMPLE" "$NODE"
     sed -i "s/^secret = \"\"/secret = \"$(inside openssl rand -hex 32)\"/" "$ROOT$NODE"
     inside holdfast check -c "$NODE"
@@ -63,6 +64,7 @@ test_tarball() (
     bootstrap "$2"
     tar -xzf "$1" -C "$ROOT/usr/local" --strip-components=1
     inside holdfast --version
+    check_manual /usr/local/share/doc/holdfast
     quietly inside apt-get install -y --no-install-recommends iproute2 ethtool nftables curl jq openssl procps redis-tools
     [ -z "$(find "$ROOT/usr" -name 'librte_*')" ] || die "DPDK is installed in the test system"
     # EAL would fail to start if it tried to load this invalid plugin.
@@ -72,6 +74,13 @@ test_tarball() (
     test_bond /usr/local/share/doc/holdfast/examples/node.toml
     say "the tarball works on Debian $2"
 )
+
+# check_manual DIRECTORY: tests/docs checks the links of the staged manual, so all of its files must have been installed.
+check_manual() {
+    local missing
+    missing=$(diff -rq "$BIN/package/manual" "$ROOT$1" | grep -vF "Only in $ROOT" || true)
+    [ -z "$missing" ] || die "the installed manual is incomplete: $missing"
+}
 
 # test_bond EXAMPLE: runs the example node on a bond of TAP devices, in a private network namespace.
 test_bond() {

@@ -20,6 +20,7 @@ SUITES=(
     "recipes       the manual's recipes; needs kube-apiserver and kubectl, or micromamba"
     "measurements  short runs of the benchmarks for lossy paths and the performance page"
     "fuzz          a few seconds of each fuzz target"
+    "manual        the manual as a site, with its links"
     "debian13      the demo and bonds on Debian 13"
     "package       the package and the tarball in clean systems"
     "pgo           the same packages with profile-guided optimization, as they are released"
@@ -180,6 +181,8 @@ suite_measurements() {
 }
 
 suite_fuzz() { check "$REPO/scripts/fuzz" --smoke; }
+
+suite_manual() { check "$REPO/scripts/manual"; }
 
 suite_debian13() { check "$REPO/scripts/debian13"; }
 

@@ -38,6 +38,8 @@ fn rows(schema: &str, name: &str, prefix: &str) -> String {
 /// Formats the keys of a node's `table`. It has a "change" column unless several keys all change in the same way.
 fn node_table(schema: &str, name: &str, table: &str) -> String {
     let effect = |key: &str| match config::changes::declaration(&format!("{table}.{key}")) {
+        // The keys that it sets have stronger effects than it has itself.
+        Some(_) if (table, key) == ("cluster", "size") => "up to stop",
         Some((_, effect, _)) => effect.name(),
         None => panic!("declare in config/src/changes.rs how {table}.{key} changes"),
     };

@@ -9,7 +9,7 @@ use crate::source::{between, files, identifier, members};
 /// One `NAME: TEXT` line per event, with the description of an event that is not an enum variant, or the action for a
 /// variant of `worker::Event`.
 const DESCRIPTIONS: &str = "\
-address_conflict: Action: Remove the VIP from the logged host. On a direct backend, [set `arp_ignore`](appliance-features.md#direct-server-return) instead.
+address_conflict: Action: Remove the VIP from the logged host. On a direct backend, [set `arp_ignore`](client-address.md#direct-server-return) instead.
 backend_address: A backend's DNS name gained, changed or lost its address.
 backend_down: Action: See `holdfast backends` for the cause. The backend must accept connections from the nodes' own \
     addresses.
@@ -39,7 +39,7 @@ no_backend: Action: See `holdfast backends` for the cause. Backends must be reac
 no_name_server: `/etc/resolv.conf` has no name server, so 127.0.0.1 is used. Action: Add a `nameserver` line.
 no_return_route: A backend of a transparent pool is not down, but sent no reply to a client's address. This is logged at \
     most once a minute. Action: [Route its replies through a VIP](client-address.md).
-not_flooded: Action: Configure the switch for [flood mode](appliance-features.md#flood-mode).
+not_flooded: Action: Configure the switch for [flood mode](high-availability.md#flood-mode).
 pool_down: Action: See `backend_down`.
 record_refused: Action: See `log_refused`.
 resumed_outdated: Action: Repeat any `holdfast backends` command that was given while this node was out of sync.
@@ -47,7 +47,7 @@ register_answers: The register in etcd became available.
 register_keeper_ended: The etcd client could not start, so roles cannot change. Action: Fix the logged cause, and restart the node.
 register_leader: This voter became the Raft leader.
 register_silent: etcd is unreachable, so roles cannot change. Action: Check etcd and the path to it.
-register_unfit: The etcd key is missing or has an unexpected value. Action: [Repair the key](high-availability.md#etcd).
+register_unfit: The etcd key is missing or has an unexpected value. Action: [Repair the key](operations.md#repair-the-key-in-etcd).
 register_lost: A majority of the voters lost their state, and cannot create a new register yet. Action: Apply the \
     [remedy](operations.md#restore-or-rebuild-several-machines) in the message.
 register_voter_ended: This voter stopped voting because it could not save its state. Action: Repair the disk. The voter then resumes by itself.

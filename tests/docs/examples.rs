@@ -1,68 +1,28 @@
-//! Loads every TOML example of the manual with `holdfast check`.
+//! Applies the manual's examples to the files that `holdfast init` writes, and loads the results with `holdfast check`.
 
 use std::{fs, os::unix::fs::PermissionsExt, path::Path, process::Command};
 
-use crate::markdown::{code_blocks, manual};
+use crate::fragments::{merge, patch};
+use crate::markdown::{CodeBlock, code_blocks, manual};
 use crate::page::read;
-use crate::source::files;
+use crate::source::{between, files};
 
 const SECRET_PLACEHOLDER: &str = "REPLACE-WITH-64-HEX-DIGITS";
 const TEST_DATA: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/dataplane/handshake/testdata");
 
-type Tables = &'static [(&'static str, &'static [&'static str])];
+/// The first complete file on each of these pages is the one that `init` writes, which a test of that command verifies.
+const HOST_GUIDE: &str = "docs/getting-started.md";
+const APPLIANCE_GUIDE: &str = "docs/appliance.md";
 
-/// The required tables and keys, with the names and addresses that the manual uses.
-const CLUSTER: Tables = &[
-    (
-        "[cluster]",
-        &["name = 'shop'", "secret = 'REPLACE-WITH-64-HEX-DIGITS'", "vip = '192.0.2.100/24'"],
-    ),
-    ("[[cluster.service]]", &["name = 'echo'", "kind = 'echo'", "port = 7"]),
-];
-const HOST_MODE: Tables = &[
-    ("[node]", &["name = 'a'", "address = '192.0.2.11'"]),
-    ("[peer]", &["name = 'b'", "address = '192.0.2.12'"]),
-];
-const APPLIANCE: Tables = &[
-    ("[node]", &["name = 'left'", "profile = 'packet_socket'"]),
-    ("[node.lan]", &["device = 'eth1'", "address = '192.0.2.11/24'"]),
-    ("[node.link]", &["device = 'eth2'", "address = '10.78.0.1/24'"]),
-    ("[peer]", &["name = 'right'", "lan = '192.0.2.12'", "link = '10.78.0.2'"]),
-];
+fn initial_file(guide: &str) -> String {
+    let mut blocks = code_blocks(guide).into_iter();
+    blocks.find(|block| block.text.contains(SECRET_PLACEHOLDER)).unwrap().text
+}
 
 /// Returns the quoted values of the keys whose names end with `suffix`.
 fn values<'a>(example: &'a str, suffix: &str) -> Vec<&'a str> {
     let start = format!("{suffix} = \"");
     example.split(&start).skip(1).filter_map(|rest| rest.split('"').next()).collect()
-}
-
-/// Adds what a fragment of `node.toml` omits: the tables of [`CLUSTER`] and `mode`, the keys of those that are not
-/// arrays, the pools that it refers to, and the protection from split brain that TLS needs.
-fn complete(fragment: &str, mode: Tables) -> String {
-    let mut text = format!("\n{fragment}");
-    for (header, keys) in CLUSTER.iter().chain(mode) {
-        if let Some((_, rest)) = text.split_once(&format!("\n{header}")) {
-            let table = rest.split("\n[").next().unwrap();
-            let is_set =
-                |key: &str| table.contains(&format!("\n{} =", key.split(' ').next().unwrap()));
-            let missing = keys.iter().filter(|key| !header.starts_with("[[") && !is_set(key));
-            let missing: String = missing.map(|key| format!("\n{key}")).collect();
-            text.insert_str(text.len() - rest.len(), &missing);
-        } else if !text.contains(&format!("\n[{header}]")) {
-            text += &format!("\n{header}\n{}\n", keys.join("\n"));
-        }
-    }
-    if fragment.contains("tls_cert_file") && !fragment.contains("[register]") {
-        text += "\n[register]\nfence = ['/bin/true']\n";
-    }
-    for pool in values(fragment, "pool") {
-        let table = format!("[[cluster.pool]]\nname = \"{pool}\"");
-        if !text.contains(&table) {
-            text +=
-                &format!("\n{table}\nbackend = [{{ name = 'a', address = '192.0.2.21:80' }}]\n");
-        }
-    }
-    text
 }
 
 /// Points the keys that name files and directories to ones that exist.
@@ -87,13 +47,39 @@ fn with_test_files(line: &str, directory: &Path) -> String {
     format!("{key} = {}", parts.collect::<Vec<String>>().join("\""))
 }
 
-/// Returns the errors and warnings for an example. A fragment must be valid in host mode or on an appliance.
-fn problems(example: &str) -> String {
-    if example.contains(SECRET_PLACEHOLDER) {
-        return check(example);
+/// Returns the file with the example applied, or the errors and warnings about it.
+fn apply(file: &str, example: &CodeBlock) -> Result<String, String> {
+    let text = match &*example.language {
+        "diff" => patch(file, &example.text)?,
+        _ if example.text.contains(SECRET_PLACEHOLDER) => example.text.clone(),
+        _ => merge(file, &example.text)?,
+    };
+    let problems = check(&text);
+    if problems.is_empty() { Ok(text) } else { Err(problems) }
+}
+
+/// Returns the problems of a page's examples. Each must suit one of the initial files, or build on the page's earlier
+/// examples.
+fn problems(examples: &[CodeBlock]) -> Vec<String> {
+    let initial = [HOST_GUIDE, APPLIANCE_GUIDE].map(initial_file);
+    let mut edited = initial.clone();
+    let mut failures = Vec::new();
+
+    for example in examples {
+        let results = [0, 1]
+            .map(|mode| apply(&edited[mode], example).or_else(|_| apply(&initial[mode], example)));
+        if let [Err(in_host_mode), Err(on_appliance)] = &results {
+            failures.push(format!("{}: {in_host_mode}{on_appliance}", example.location));
+        }
+
+        // A complete file stands alone.
+        if !example.text.contains(SECRET_PLACEHOLDER) {
+            for (file, result) in edited.iter_mut().zip(results) {
+                *file = result.unwrap_or_else(|_| file.clone());
+            }
+        }
     }
-    let results = [HOST_MODE, APPLIANCE].map(|mode| check(&complete(example, mode)));
-    if results.iter().any(String::is_empty) { String::new() } else { results.concat() }
+    failures
 }
 
 /// Returns the errors and warnings for a whole file.
@@ -129,15 +115,34 @@ fn check(text: &str) -> String {
 }
 
 #[test]
-fn toml_examples_pass_holdfast_check() {
-    let blocks = manual().into_iter().flat_map(|path| code_blocks(&path));
-    let examples: Vec<_> = blocks.filter(|block| block.language == "toml").collect();
-    assert!(examples.len() >= 10, "found only {} examples", examples.len());
-    let checked = examples.iter().map(|example| (&example.location, problems(&example.text)));
-    let failed = checked.filter(|(_, problems)| !problems.is_empty());
-    let failures: Vec<_> =
-        failed.map(|(location, problems)| format!("{location}: {problems}")).collect();
+fn examples_suit_the_files_that_init_writes() {
+    let (mut count, mut failures) = (0, Vec::new());
+    for path in manual() {
+        let mut examples = code_blocks(&path);
+        examples.retain(|block| ["toml", "diff"].contains(&&*block.language));
+        count += examples.len();
+        failures.extend(problems(&examples));
+    }
+
+    assert!(count >= 50, "found only {count} examples");
     assert!(failures.is_empty(), "invalid examples:\n{}", failures.join("\n"));
+}
+
+#[test]
+fn examples_that_contradict_those_files_are_found() {
+    for (language, text) in [
+        ("diff", " [cluster]\n name = \"shop\"\n+ingress = \"flood\"\n"),
+        ("diff", " [cluster]\n+size = \"small\"\n"),
+        (
+            "toml",
+            "[[cluster.service]]\nname = 'db'\nkind = 'relay'\nport = 5432\npool = 'backends'\n",
+        ),
+        ("toml", "[[cluster.service]]\nname = 'web'\nkind = 'relay'\nport = 80\npool = 'web'\n"),
+    ] {
+        let example =
+            CodeBlock { location: String::new(), language: language.into(), text: text.into() };
+        assert_eq!(problems(&[example]).len(), 1, "{text}");
+    }
 }
 
 #[test]
@@ -147,7 +152,10 @@ fn recipes_are_valid_and_have_their_pages_and_scripts() {
     for path in recipes {
         let (recipe, page) = (read(&path), path.replace(".toml", ".md"));
         assert_eq!(check(&recipe), "", "{path} is invalid");
-        assert!(read("README.md").contains(&page), "README.md has no link to {page}");
+        assert!(
+            read("docs/recipes/README.md").contains(page.trim_start_matches("docs/recipes/")),
+            "the list of recipes lacks {page}"
+        );
         let link = format!("]({})", path.trim_start_matches("docs/recipes/"));
         assert!(read(&page).contains(&link), "{page} has no link to {path}");
         for name in values(&recipe, "check_command") {
@@ -161,7 +169,12 @@ fn recipes_are_valid_and_have_their_pages_and_scripts() {
 fn translations_of_public_configurations_are_valid() {
     let translations = files("tests/translations", ".toml");
     assert_eq!(translations.len(), 15);
+
+    // A translation replaces the service and the pool that `init` writes.
+    let initial = initial_file(HOST_GUIDE);
+    let tables = between(&initial, "[[cluster.service]]", "\n[node]").unwrap();
+    let base = initial.replace(&format!("[[cluster.service]]{tables}"), "");
     for path in translations {
-        assert_eq!(check(&complete(&read(&path), HOST_MODE)), "", "{path} is invalid");
+        assert_eq!(check(&merge(&base, &read(&path)).unwrap()), "", "{path} is invalid");
     }
 }

@@ -1,9 +1,12 @@
 //! Checks the references between the pages of the manual.
 
-use std::path::Path;
+use std::{path::Path, process::Command};
+
+use harness::stdout_of;
 
 use crate::markdown::{manual, prose};
 use crate::page::read;
+use crate::source::files;
 
 /// Returns the anchors that GitHub derives from the headings of a page.
 fn anchors(page: &str) -> Vec<String> {
@@ -27,10 +30,10 @@ fn resolves(path: &str, link: &str) -> bool {
         && (anchor.is_empty() || anchors(&read(&target.to_string_lossy())).contains(&anchor.into()))
 }
 
-#[test]
-fn relative_links_resolve() {
+#[track_caller]
+fn assert_links_resolve(pages: Vec<String>) {
     let mut broken = Vec::new();
-    for path in manual() {
+    for path in pages {
         // Every second part is a code span.
         let text = prose(&read(&path)).collect::<Vec<_>>().join("\n");
         let text: String = text.split('`').step_by(2).collect();
@@ -39,6 +42,45 @@ fn relative_links_resolve() {
         broken.extend(links.map(|link| format!("{path}: {link}")));
     }
     assert!(broken.is_empty(), "broken links:\n{}", broken.join("\n"));
+}
+
+#[test]
+fn relative_links_resolve() {
+    assert_links_resolve([manual(), vec!["CHANGELOG.md".into()]].concat());
+}
+
+#[test]
+fn links_resolve_in_the_packaged_manual() {
+    let directory = tempfile::tempdir().unwrap();
+    let manual = directory.path().join("manual").display().to_string();
+    stdout_of(
+        Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/manual"))
+            .args(["--markdown", &manual]),
+    );
+
+    let pages = files(&manual, ".md");
+    assert!(pages.len() > files("docs", ".md").len(), "pages are missing: {pages:?}");
+    assert_links_resolve(pages);
+}
+
+#[test]
+fn every_page_is_in_the_table_of_contents() {
+    let contents = read("docs/SUMMARY.md");
+    for path in files("docs", ".md").iter().filter(|path| *path != "docs/SUMMARY.md") {
+        let link = format!("]({})", path.trim_start_matches("docs/"));
+        assert!(contents.contains(&link), "docs/SUMMARY.md lacks {path}");
+    }
+}
+
+#[test]
+fn every_script_is_in_the_index() {
+    let index = read("scripts/README.md");
+    for path in files("scripts", "").iter().filter(|path| *path != "scripts/README.md") {
+        let name = path.trim_start_matches("scripts/");
+        let is_listed =
+            [format!("`{path}`"), format!("`{name}`")].iter().any(|entry| index.contains(entry));
+        assert!(is_listed || name.contains(".d/"), "scripts/README.md lacks {name}");
+    }
 }
 
 #[test]

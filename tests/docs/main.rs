@@ -7,10 +7,13 @@
 #![allow(clippy::unwrap_used, reason = "a panic is the intended way for a test to fail")]
 
 mod admin_api;
+mod combinations;
+mod command_help;
 mod commands;
 mod configuration;
 mod events;
 mod examples;
+mod fragments;
 mod links;
 mod markdown;
 mod page;

@@ -6,7 +6,9 @@ use crate::source::files;
 /// Returns the paths of the pages.
 pub fn manual() -> Vec<String> {
     let mut pages = files("docs", ".md");
-    pages.extend(["README.md", "CONTRIBUTING.md", "perf/README.md"].map(String::from));
+    pages.extend(
+        ["README.md", "CONTRIBUTING.md", "perf/README.md", "scripts/README.md"].map(String::from),
+    );
     pages
 }
 
@@ -24,19 +26,23 @@ pub struct CodeBlock {
     /// The page and the line of the opening fence.
     pub location: String,
     pub language: String,
-    /// The lines, without their indentation.
+    /// The lines, without the block's indentation.
     pub text: String,
 }
 
 pub fn code_blocks(path: &str) -> Vec<CodeBlock> {
     let (page, mut blocks) = (read(path), Vec::new());
-    let mut lines = (1..).zip(page.lines().map(str::trim_start));
-    while let Some((number, fence)) = lines.find(|(_, line)| line.starts_with("```")) {
-        let code = lines.by_ref().take_while(|(_, line)| !line.starts_with("```"));
+    let is_fence = |line: &str| line.trim_start().starts_with("```");
+    let mut lines = (1..).zip(page.lines());
+    while let Some((number, fence)) = lines.find(|(_, line)| is_fence(line)) {
+        let (indent, language) = fence.split_once("```").unwrap();
+        let code = lines.by_ref().take_while(|(_, line)| !is_fence(line));
         blocks.push(CodeBlock {
             location: format!("{path}:{number}"),
-            language: fence[3..].into(),
-            text: code.flat_map(|(_, line)| [line, "\n"]).collect(),
+            language: language.into(),
+            text: code
+                .flat_map(|(_, line)| [line.strip_prefix(indent).unwrap_or(line), "\n"])
+                .collect(),
         });
     }
     blocks

@@ -102,7 +102,7 @@ fn direct_return_transfers_survive_with_flood_ingress() {
 fn transfers_survive_takeover(lab: Lab) {
     let tables = direct(9004, VIP, "10.77.0.20") + &direct(9006, VIP6, "fd77::20");
     let lab = lab.set("LAB_EXTRA", tables);
-    // Configure the backend as described in docs/appliance-features.md.
+    // Configure the backend as described in docs/client-address.md.
     let in_backend = |command: &str| {
         let words: Vec<&str> = command.split(' ').collect();
         lab.run(&[&["exec", "backend"], &words[..]].concat());

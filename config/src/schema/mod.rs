@@ -54,7 +54,7 @@ pub struct ClusterSection {
     pub vip: Vec<String>,
     /// Virtual MAC address of the VIPs. Default: derived from `name` and `vip`.
     pub vmac: Option<String>,
-    /// Ingress mode: `switch` (the switch learns the virtual MAC), [`flood`](appliance-features.md#flood-mode) or
+    /// Ingress mode: `switch` (the switch learns the virtual MAC), [`flood`](high-availability.md#flood-mode) or
     /// [`routed`](scale-out.md). Default: `switch`.
     #[serde(default = "default::ingress")]
     pub ingress: String,
@@ -63,15 +63,15 @@ pub struct ClusterSection {
     pub flood_keep_ms: Option<u32>,
     /// Flood buffer size per worker, 64 to 1048576 frames. About 2.3 KB is preallocated per frame. Default: 8192.
     pub flood_keep_frames: Option<u32>,
-    /// Number of [groups](appliance-features.md#groups), from 1 to the number of nodes. Default: 1.
+    /// Number of [groups](scale-out.md#groups), from 1 to the number of nodes. Default: 1.
     pub groups: Option<u8>,
     /// Assigns connections to groups by `address` or by flow `hash`. Default: `address` if each IP version has a VIP
     /// per group.
     pub group_by: Option<String>,
     /// Number of nodes that hold each group, including its primary; at least 2. Default: all.
     pub copies: Option<u8>,
-    /// [Set of defaults](sizing.md): `small`, or `large` for 100,000 clients. A change also changes `shards` and
-    /// `max_connections`, unless the file sets them. Default: `small`.
+    /// [Set of defaults](sizing.md): `small`, or `large` for 100,000 clients. A change also changes `shards`, which
+    /// needs a full stop, and `max_connections`, unless the file sets them. Default: `small`.
     pub size: Option<String>,
     /// Number of shards per group: at least one per core, and at most 4096 across all groups. Default: 4, or 16 if
     /// `size` is `large`.
@@ -89,7 +89,7 @@ pub struct ClusterSection {
     /// a tenth of the timeout in host mode.
     pub heartbeat_ms: Option<u32>,
     /// Whether an [unfit](high-availability.md#fitness) primary switches over, and whether nodes react to
-    /// [isolation](host-mode.md#isolation). Default: true.
+    /// [isolation](host-internals.md#isolation). Default: true.
     #[serde(default = "default::lan_watch")]
     pub lan_watch: bool,
     /// UDP port for heartbeats, 1 to 65000. The replication log uses the port numbers directly above it, over both UDP
@@ -190,7 +190,7 @@ pub struct NodeSection {
     pub profile: String,
     /// TOML file that overrides keys of the profile. Default: none.
     pub profile_file: Option<String>,
-    /// File with one to four [link keys](security.md#rotating-the-link-key), one per line, each 64 hexadecimal digits.
+    /// File with one to four [link keys](operations.md#rotate-the-link-key), one per line, each 64 hexadecimal digits.
     /// `#` starts a comment. Default: uses `cluster.secret`.
     pub key_file: Option<String>,
     /// Whether the link has [forward secrecy](security.md#tls) even if no service terminates TLS. Default: false.
@@ -206,10 +206,10 @@ pub struct NodeSection {
     /// Whether established connections use the [kernel's fast path](host-mode.md#the-kernel-fast-path), which bypasses the
     /// host's firewall. Only for host mode. Default: true.
     pub fast_path: Option<bool>,
-    /// Whether the node sends [test packets](host-mode.md#path-probes) through its host's routing and firewall. Only for
+    /// Whether the node sends [test packets](host-internals.md#path-probes) through its host's routing and firewall. Only for
     /// host mode. Default: true.
     pub path_probe: Option<bool>,
-    /// Directory of the programs that [checks by a command](load-balancing.md#checks-by-a-command) may run. Default:
+    /// Directory of the programs that [checks by a command](health-checks.md#checks-by-a-command) may run. Default:
     /// `/usr/local/libexec/holdfast`.
     pub check_directory: Option<String>,
     /// Unprivileged user that runs those programs. Default: `nobody`.
@@ -227,7 +227,7 @@ pub struct NodeSection {
     pub link: OneOrMore<LinkSection>,
 }
 
-/// `[node.link]`: the replication link. For [two links](appliance-features.md#two-links), use two `[[node.link]]`
+/// `[node.link]`: the replication link. For [two links](high-availability.md#two-links), use two `[[node.link]]`
 /// tables.
 #[derive(Debug, Clone, Deserialize)]
 pub struct LinkSection {
@@ -298,7 +298,7 @@ pub struct RegisterSection {
     #[serde(default = "default::register")]
     pub kind: String,
     /// Table of three or five voter names, each with a UDP `address:port`. List every node, plus a witness if the
-    /// number of nodes is even. A node that is [added later](scale-out.md#add-a-third-node) needs no entry. Required for `raft`.
+    /// number of nodes is even. A node that is [added later](operations.md#add-or-remove-a-node) needs no entry. Required for `raft`.
     #[serde(default)]
     pub voters: BTreeMap<String, String>,
     /// Directory for the Raft voter's state. Default: `/var/lib/holdfast/<name>`.

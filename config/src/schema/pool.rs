@@ -16,7 +16,7 @@ pub struct PoolSection {
     /// wrong IP version. Default: all; none for direct pools.
     #[serde(default)]
     pub source: Vec<String>,
-    /// Whether backend connections use only `source`, as backends on [another network](host-mode.md#two-networks) need.
+    /// Whether backend connections use only `source`, as backends on [another network](networks.md#two-networks) need.
     /// Default: false.
     #[serde(default)]
     pub source_only: bool,
@@ -25,13 +25,13 @@ pub struct PoolSection {
     #[serde(default)]
     pub transparent: bool,
     /// Balancing algorithm: `round_robin`, `least` (fewest connections relative to weight), `source` (client address
-    /// hash; few clients move when the pool changes) or [`single_writer`](load-balancing.md#single-writer). Default:
+    /// hash; few clients move when the pool changes) or [`single_writer`](persistence.md#single-writer). Default:
     /// `round_robin`.
     pub balance: Option<String>,
     /// Whether `source` balancing identifies backends by `address` or by `name`, which [keeps clients on their
-    /// backend](load-balancing.md#keeping-clients-on-their-backend) across pools and address changes. Default: `address`.
+    /// backend](persistence.md#sticky-clients) across pools and address changes. Default: `address`.
     pub hash_by: Option<String>,
-    /// How long a client's address [keeps its backend](load-balancing.md#keeping-clients-on-their-backend) after its last
+    /// How long a client's address [keeps its backend](persistence.md#sticky-clients) after its last
     /// connection, 0 (no persistence) to 2678400 s. Default: 0.
     pub sticky_s: Option<u32>,
     /// Whether a client may be sent to another backend if the selected one fails to accept it. Default: true.
@@ -80,7 +80,7 @@ pub struct PoolSection {
     pub slow_start_s: Option<u32>,
     #[serde(default, rename = "backend")]
     pub backends: Vec<BackendSection>,
-    /// Type of [health check](load-balancing.md#health-checks). A backend's first result applies immediately, except on
+    /// Type of [health check](health-checks.md). A backend's first result applies immediately, except on
     /// a node that has just joined the cluster. Default: none.
     pub check: Option<String>,
     /// TCP port to check. It must be set if a backend has no port. Default: the backend's.
@@ -111,7 +111,7 @@ pub struct PoolSection {
     pub check_expect: Option<Payload>,
     /// Database user name. Required for `mysql` and `postgres`.
     pub check_user: Option<String>,
-    /// Name of a [program](load-balancing.md#checks-by-a-command) in `node.check_directory`. Required for `command`.
+    /// Name of a [program](health-checks.md#checks-by-a-command) in `node.check_directory`. Required for `command`.
     pub check_command: Option<String>,
     /// PEM file with the CAs that `https` checks trust. Default: any certificate passes.
     pub check_ca_file: Option<String>,

@@ -347,7 +347,7 @@ fn timers_must_be_consistent() {
 #[test]
 fn mtu_must_be_supported_by_the_profile() {
     let message = error_with("profile = \"af_packet\"", "profile = \"tap\"");
-    assert_contains(&message, &["node.link.mtu", "9000", "\"tap\"", "at most 1500"]);
+    assert_contains(&message, &["node.link.mtu", "9000", "\"net_tap\"", "at most 1500"]);
 }
 
 #[test]

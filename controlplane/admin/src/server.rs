@@ -369,7 +369,7 @@ async fn backend_command<S: AdminSource>(
     respond(move || source.backend_command(command)).await
 }
 
-/// Returns the number of `matched` [sticky clients](load-balancing.md#keeping-clients-on-their-backend), and `rows`
+/// Returns the number of `matched` [sticky clients](persistence.md#sticky-clients), and `rows`
 /// with `pool`, `client`, `backend` (or null), `connections` and `expires_in_us` (null while connected). Parameters:
 /// `pool`, `client` (an address or a network), `limit` (default 1000, at most 1000000).
 async fn sticky<S: AdminSource>(

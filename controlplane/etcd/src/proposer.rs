@@ -40,19 +40,19 @@ pub enum KeyError {
     )]
     Missing,
     #[error(
-        "the key was deleted; restore the view of epoch {0} as described in docs/high-availability.md#etcd"
+        "the key was deleted; restore the view of epoch {0} as described in docs/operations.md#repair-the-key-in-etcd"
     )]
     Deleted(Epoch),
     #[error("{0}; the value was not written by Holdfast, so restore the cluster's view")]
     Foreign(#[from] ViewError),
     #[error(
         "the key holds the view of epoch {found}, but epoch {known} was already decided: etcd was restored from an \
-         old backup, or the key was modified manually; see docs/high-availability.md#etcd"
+         old backup, or the key was modified manually; see docs/operations.md#repair-the-key-in-etcd"
     )]
     RolledBack { found: Epoch, known: Epoch },
     #[error(
         "the key differs from the decided view of epoch {0}: it was modified manually; see \
-         docs/high-availability.md#etcd"
+         docs/operations.md#repair-the-key-in-etcd"
     )]
     Rewritten(Epoch),
 }

@@ -38,24 +38,39 @@ pub enum Level {
     /// [`Level::Mixed`], [`Level::Standby`] or [`Level::Replay`], with TLS on most services.
     Tls,
     /// [`Level::Mixed`] or [`Level::Tls`], with access lists, upstream proxies and routes.
+    ///
+    /// It checks which client reaches which pool.
     Access,
     /// [`Level::Mixed`] or [`Level::Tls`], with many clients of a relay that has limits or a balancing policy.
     Limits,
     /// [`Level::Standby`] or [`Level::Tls`], with backends that store what clients write.
+    ///
+    /// It checks that a standby pool loses no write.
     Store,
     /// Worlds of several levels in flood mode, with imperfect taps and workers that block.
     Tap,
     /// Worlds of several levels in host mode, where each machine has one cable that can be unplugged.
+    ///
+    /// It runs both ends of the lease, and models the result of the gateway probes.
     Host,
     /// Worlds of several levels whose nodes get new sizes and timers, by reloads and by rolling restarts.
+    ///
+    /// In some worlds, a node misses an edit. The ingress mode does not change.
     Change,
     /// Worlds of several levels in which voters are replaced, a pair gains a witness, or the status is checked.
+    ///
+    /// It kills a primary if `status --check` succeeds despite lasting faults. Some worlds lose a majority of the
+    /// voters, and must form a cluster again.
     Machines,
     /// Worlds of several levels with forwarding, in which the kernel's fast path hides most packets from the nodes.
+    ///
+    /// Keep the worker's `flow_cache/model.rs` in step with `forward.bpf.c`.
     FastPath,
     /// Worlds of several levels with unfit nodes, failing disks and frequent renewals of the view.
     Fitness,
     /// Worlds in host mode whose path probes meet a rate limit, a dead gateway or different routes.
+    ///
+    /// Exactly the broken host must be reported. Real firewalls and routes are in `tests/e2e/fitness.rs`.
     Probes,
     /// Worlds of `Limits` and `Access` with pinned clients, slow health checks and limits per source.
     Pools,
@@ -70,12 +85,18 @@ pub enum Level {
     /// Worlds of several levels whose relays size their buffers automatically.
     Buffers,
     /// A pair whose node joins while the shards are large and the clients outpace the link.
+    ///
+    /// With an even seed, the first attempt to join must succeed.
     Joins,
     /// Worlds of several levels whose clients keep their backends, also after one has recovered.
     Sticky,
     /// Worlds of several levels, including `Sticky`, whose backends see the clients' addresses.
+    ///
+    /// The host's routing is tested in `tests/e2e/client_address.rs`.
     Transparent,
     /// Worlds of several levels in which faults last, and a healthy node must serve meanwhile.
+    ///
+    /// A survivor's start does not excuse a world, because `world/outage` checks what it keeps, resets and sends.
     Outages,
     /// Worlds of several levels whose nodes have different log revisions, and are upgraded or rolled back in turn.
     Upgrades,

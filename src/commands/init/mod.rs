@@ -233,11 +233,20 @@ fn first_node(args: &InitArgs, topology: &Topology) -> anyhow::Result<String> {
         args.vip.iter().map(|text| vip(text, topology)).collect::<Result<_, _>>()?;
     check_addresses(own, peer, args.witness, &vips, topology)?;
 
-    let mtu = smallest_mtu(own, &vips, topology);
-    let cluster = cluster_tables(args, &vips, mtu, shared_core_timeout_ms(args))?;
-    let register = register_table(args, own, peer);
-
+    let text = host_file(args, own, peer, &vips, smallest_mtu(own, &vips, topology))?;
     writeln!(io::stdout(), "This machine's address is {own}.")?;
+    Ok(text)
+}
+
+fn host_file(
+    args: &InitArgs,
+    own: IpAddr,
+    peer: IpAddr,
+    vips: &[Cidr],
+    mtu: u32,
+) -> anyhow::Result<String> {
+    let cluster = cluster_tables(args, vips, mtu, shared_core_timeout_ms(args))?;
+    let register = register_table(args, own, peer);
     Ok(format!(
         r#"{cluster}
 [node]

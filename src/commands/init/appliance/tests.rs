@@ -4,7 +4,7 @@ use clap::Parser;
 
 use super::*;
 use crate::cli::{Cli, Command};
-use crate::commands::init::appliance_peer;
+use crate::commands::init::{appliance_peer, host_file};
 use crate::machine::testing::Machine;
 
 const PAIR: &str =
@@ -47,6 +47,31 @@ fn init(machine: &Machine, options: &str) -> anyhow::Result<String> {
     let text = first_node(&args(&format!("{PAIR} {options}")), &topology, &machine.system)?;
     check_machine(&parse(&text), &topology, &machine.system)?;
     Ok(text)
+}
+
+/// `tests/docs` applies the manual's examples to the files on these pages.
+#[test]
+fn guides_show_the_files_that_init_writes() {
+    let args_in = |page: &str| {
+        let joined = page.replace("\\\n", "");
+        args(joined.lines().find_map(|line| line.strip_prefix("$ holdfast init ")).unwrap())
+    };
+    let assert_shown = |page: &str, file: String| {
+        let secret =
+            file.split("secret = \"").nth(1).and_then(|rest| rest.split('"').next()).unwrap();
+        let block = format!("```toml\n{}```", file.replace(secret, "REPLACE-WITH-64-HEX-DIGITS"));
+        assert!(page.contains(&block), "the guide lacks\n{block}");
+    };
+
+    let page = include_str!("../../../../docs/getting-started.md");
+    let [own, peer] = [11, 12].map(|host| [192, 0, 2, host].into());
+    let vips = ["192.0.2.100/24".parse().unwrap()];
+    assert_shown(page, host_file(&args_in(page), own, peer, &vips, 1500).unwrap());
+
+    let page = include_str!("../../../../docs/appliance.md");
+    let machine = machine();
+    machine.write("sys/devices/system/cpu/online", "0-1");
+    assert_shown(page, first_node(&args_in(page), &Topology::default(), &machine.system).unwrap());
 }
 
 #[test]
