@@ -21,8 +21,9 @@ use rig::{BACKEND, HEADER, Rig, config};
 /// A generous timeout, because retransmissions back off exponentially.
 const TIMEOUT_MS: u64 = 120_000;
 /// Regression seeds. They cover these bugs: a probe's timestamp was recorded, a direct client's late FIN was missed, a
-/// probe completed the backend's handshake, and a late reply to a probe confirmed a forged RST.
-const REGRESSIONS: [u64; 4] = [36, 186, 202, 339];
+/// probe completed the backend's handshake, a half-open backend's reply to a probe confirmed a stale RST, and a late
+/// reply to a probe confirmed a forged RST.
+const REGRESSIONS: [u64; 5] = [36, 186, 202, 220, 339];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Ending {

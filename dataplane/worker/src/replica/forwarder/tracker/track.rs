@@ -438,10 +438,13 @@ impl Track {
             // With data in flight, the receiver may expect a later number and ignore the RST.
             let is_exact = (is_complete || receiver.seen) && seq == receiver.acked;
             let is_idle = (is_complete || sender.seen) && sender.sent == seq;
+            // In SYN-RECEIVED, a backend rejects a probe but keeps the connection (RFC 9293 3.10.7.4).
+            let may_be_half_open = from == BACKEND && self.may_await_backend();
             // A firewall may reject a probe with stale sequence numbers, so a single such reply proves nothing.
             let both_reject = seq == self.probe_ack(from, connection)
                 && receiver.reset != Reset::None
-                && receiver.unanswered;
+                && receiver.unanswered
+                && !may_be_half_open;
             is_exact && is_idle || sender.unanswered && (is_exact || both_reject)
         };
         if !is_proof && self.state().awaits_backend() {
