@@ -20,10 +20,18 @@ use rig::{BACKEND, HEADER, Rig, config};
 
 /// A generous timeout, because retransmissions back off exponentially.
 const TIMEOUT_MS: u64 = 120_000;
-/// Regression seeds. They cover these bugs: a probe's timestamp was recorded, a direct client's late FIN was missed, a
-/// probe completed the backend's handshake, a half-open backend's reply to a probe confirmed a stale RST, and a late
-/// reply to a probe confirmed a forged RST.
-const REGRESSIONS: [u64; 5] = [36, 186, 202, 220, 339];
+/// Seeds that have found bugs.
+const REGRESSIONS: [u64; 9] = [
+    36,  // A probe's timestamp was recorded.
+    186, // A direct client's late FIN was missed.
+    202, // A probe completed the backend's handshake.
+    220, // A half-open backend's reply to a probe confirmed a stale RST.
+    256, // After a failover, the ACKs from a reused direct port were rewritten.
+    339, // A late reply to a probe confirmed a forged RST.
+    502, // A direct client rejected a probe while it was reopening its port.
+    609, // A delayed segment undid the FIN of a reopened direct connection.
+    695, // After a failover, a direct client's repeated ACKs were rewritten.
+];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Ending {
@@ -147,8 +155,8 @@ impl Session {
                 closed.then_some(End::Closed)
             }
             // A RST is never retransmitted, so it must not coincide with a failover.
-            Ending::ClientAborts | Ending::BackendAborts if rig.failover.is_some() => {
-                rig.run_until(TIMEOUT_MS, |rig| rig.failover.is_none());
+            Ending::ClientAborts | Ending::BackendAborts if rig.awaits_failover() => {
+                rig.run_until(TIMEOUT_MS, |rig| !rig.awaits_failover());
                 rig.run_ms(300);
                 self.end(rig, fault_rate)
             }

@@ -162,6 +162,8 @@ pub struct Rig {
     pub fault_rate: u64,
     /// The time of a pending failover, and whether it is a switchover rather than a crash of the primary.
     pub failover: Option<(u64, bool)>,
+    /// The node that a crash has killed.
+    killed: Option<usize>,
     pub random: Random,
     /// Packets in flight, as (arrival time, whether addressed to the pair, packet).
     wire: Vec<(u64, bool, Vec<u8>)>,
@@ -186,6 +188,7 @@ impl Rig {
             is_backend_frozen: false,
             fault_rate: 0,
             failover: None,
+            killed: None,
             random: Random(seed),
             wire: Vec::new(),
         };
@@ -237,6 +240,11 @@ impl Rig {
         usize::from(self.world.network.learned(VMAC) == Some(Location::Lan(1)))
     }
 
+    /// Returns whether a failover is pending, or the backup has not yet replaced a killed primary.
+    pub fn awaits_failover(&self) -> bool {
+        self.failover.is_some() || self.killed == Some(self.primary())
+    }
+
     /// Returns the ended connections that either node has logged since the last call.
     pub fn ended_connections(&self) -> Vec<ConnectionEnd> {
         self.world.nodes.iter().flat_map(|node| node.ended.try_iter()).collect()
@@ -272,7 +280,10 @@ impl Rig {
         let now_us = self.world.now_us;
         match self.failover.take_if(|(at_us, _)| *at_us <= now_us) {
             Some((_, true)) => self.world.begin_switchover(self.primary()),
-            Some((_, false)) => self.world.kill(self.primary()),
+            Some((_, false)) => {
+                self.killed = Some(self.primary());
+                self.world.kill(self.primary());
+            }
             None => {}
         }
         if (now_us / STEP_US).is_multiple_of(500) {

@@ -13,10 +13,12 @@ use engine::shard::{ForwardChange, ForwardedView};
 use super::Tracker;
 use super::phase::{Handling, Phase};
 use super::segments::Disposition;
-use super::track::{BACKEND, CLIENT, Observed, Reset, Sight};
+use super::track::{BACKEND, CLIENT, Observed, Reset, Sight, between};
 
 /// Linux accepts a cookie for up to two minutes. The rest allows for retransmitted SYNs.
 const COOKIE_LIFETIME_US: u64 = 150_000_000;
+/// A client sends no more than this before its first ACK, because the window of a SYN-ACK is not scaled (RFC 7323 2.2).
+const FIRST_WINDOW: u32 = 1 << 16;
 
 impl Tracker {
     /// Returns whether the backend has sent or acknowledged any data.
@@ -117,11 +119,14 @@ impl Tracker {
             return self.retry_cookie(segment, connection);
         }
 
-        // The previous primary may have sent a probe too.
-        let may_be_reply =
-            is_empty && (was_probed || track.inherited || track.phase.expects_reply(now_us));
-        let is_unsafe =
-            may_be_reply && seq.gt(connection.first_byte()) && self.may_be_cookie(connection);
+        // The previous primary may have sent a probe too. But a direct backend cannot show that it has a socket, and
+        // its download would stall without the client's repeated ACKs.
+        let may_have_been_probed = was_probed || track.inherited && track.sees_backend();
+        let may_be_reply = is_empty && (may_have_been_probed || track.phase.expects_reply(now_us));
+        // Any other number shows that the backend has a socket, or that a direct client has reused its port.
+        let is_in_first_window =
+            between(seq, connection.first_byte() + 1, connection.first_byte() + FIRST_WINDOW);
+        let is_unsafe = may_be_reply && is_in_first_window && self.may_be_cookie(connection);
         is_unsafe.then_some(Disposition::RepeatHandshake)
     }
 }

@@ -60,6 +60,8 @@ pub(super) enum Handling {
     CookieRejected,
     /// The backend has since been sent the client's first segment, and no other.
     CookieRetried,
+    /// A direct backend has got a new SYN from the client's port, and the client has sent no data or ACK since.
+    Reopening,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -137,7 +139,7 @@ impl Phase {
 
     #[inline(always)]
     pub fn set_shortcut(&mut self, has_shortcut: bool) {
-        if !self.retries_cookie() {
+        if !self.retries_cookie() && !self.is_reopening() {
             self.set_handling(if has_shortcut { Handling::Shortcut } else { Handling::Full });
         }
     }
@@ -146,6 +148,11 @@ impl Phase {
     pub fn retries_cookie(&self) -> bool {
         use Handling::{CookieRejected, CookieRetried};
         matches!(self, Phase::Open(Open { handling: CookieRejected | CookieRetried, .. }))
+    }
+
+    #[inline(always)]
+    pub fn is_reopening(&self) -> bool {
+        matches!(self, Phase::Open(Open { handling: Handling::Reopening, .. }))
     }
 
     #[inline(always)]

@@ -70,12 +70,19 @@ impl Track {
                 self.due_while_opening(now_us, opening, &shard.forwarded_view(id)?)
             }
             Phase::Open(open) if open.probed_at.age_us(now_us) < QUICK_INTERVAL_US => None,
+            Phase::Open(_) if self.may_be_in_syn_sent(now_us) => None,
             Phase::Open(_) if self.quick_left > 0 => Some(Notice::QuickProbe),
             Phase::Open(open) if open.active_at.age_us(now_us) < SUSPECT_US => None,
             Phase::Open(open) => {
                 self.due_while_silent(now_us, open, &shard.forwarded_view(id)?, shard)
             }
         }
+    }
+
+    /// Returns whether a direct client may be opening a new connection. It would reject a probe for the old one, which
+    /// would remove the entry that the new one needs.
+    fn may_be_in_syn_sent(&self, now_us: u64) -> bool {
+        self.phase.is_reopening() && self.phase.idle_us(now_us) < DIRECT_HANDSHAKE_US
     }
 
     fn due_while_opening(
@@ -191,7 +198,7 @@ impl Track {
             self.phase,
             Phase::Open(open) if open.probed_at.age_us(now_us) < QUICK_INTERVAL_US
         );
-        self.quick_left == QUICK_PROBES && !was_just_probed
+        self.quick_left == QUICK_PROBES && !was_just_probed && !self.may_be_in_syn_sent(now_us)
     }
 
     /// Verifies the connection unless it ends within the interval between two quick probes.

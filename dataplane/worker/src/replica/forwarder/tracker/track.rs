@@ -8,7 +8,7 @@ use engine::wire::plain::Plain;
 use engine::wire::segment::Segment;
 use engine::wire::tcp::Flags;
 
-use super::phase::{Phase, Tick};
+use super::phase::{Handling, Phase, Tick};
 use super::probes::QUICK_PROBES;
 use super::state::{Event, State};
 
@@ -227,7 +227,7 @@ impl Track {
             self.confidence = Confidence::Learning;
         }
         self.inherited = false;
-        self.phase.set_shortcut(false);
+        self.phase.set_handling(Handling::Reopening);
         self.phase.record_activity(now_us);
 
         // The client would reset a probe with the old numbers, and so end the new connection.
@@ -338,6 +338,9 @@ impl Track {
             Sight::ClientOnly => self.follow_direct(segment),
             Sight::Samples => self.follow_samples(segment),
         };
+        if plausible && self.phase.is_reopening() {
+            self.phase.set_handling(Handling::Full);
+        }
         let has_unseen_jump = !plausible && !self.sees_backend();
         self.track_fins(segment, !has_unseen_jump, fins_acked);
 
@@ -543,7 +546,9 @@ impl Track {
             && (acked == UNKNOWN || segment.ack.in_window(acked, DIRECT_GAP));
         let is_learning = self.confidence == Confidence::Learning;
         let is_adopted = self.confidence == Confidence::Adopted;
-        let jumps = !continues && (is_learning || is_adopted && !is_near);
+        let is_delayed =
+            sent.in_window(segment.seq, DIRECT_GAP) && acked.in_window(segment.ack, DIRECT_GAP);
+        let jumps = !continues && (is_learning || is_adopted && !is_near && !is_delayed);
         if !(continues || is_near || jumps) {
             return false;
         }
