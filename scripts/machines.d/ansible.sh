@@ -36,7 +36,7 @@ case_ansible() {
 write_inventory() {
     local entry node
     cp -r "$REPO/docs/examples/ansible" "$WORK"
-    sed -i "s/192.0.2.21/$CLIENT/; s/timeout_ms: 300/timeout_ms: 3000/" "$WORK/ansible/inventory.yml"
+    sed -i "s/192.0.2.21/$CLIENT/; s/timeout_ms: 300/timeout_ms: 1000/" "$WORK/ansible/inventory.yml"
 
     mkdir "$WORK/ansible/host_vars"
     for entry in a:left b:right witness:witness; do
