@@ -3,7 +3,7 @@
 //!
 //! The shard stores only the chosen backend and source port. They are chosen in the step that processes the client's
 //! SYN, which then waits in the gate like any other packet. The primary forwards all other packets without logging them
-//! or running a step (see `replica/forwarder.rs` in the worker).
+//! or running a step (see `replica/forwarder` in the worker).
 //!
 //! Only the primary sees those packets. It logs the events that the shard needs as [`ForwardChange`]s.
 //!
