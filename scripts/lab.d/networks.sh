@@ -13,7 +13,8 @@ BACK_VLAN=30
 add_second_network() {
     local node
     ip -n hf-backend link delete lan0
-    ip -n hf-backend link add back up type bridge mcast_snooping 0
+    # Without its own address, a bridge takes the lowest one of its ports, and changes it unannounced when one is added.
+    ip -n hf-backend link add back address 02:00:00:00:30:20 up type bridge mcast_snooping 0
     ip netns exec hf-backend sysctl -qw net.ipv6.conf.{back,lo}.disable_ipv6=0 net.ipv4.conf.all.arp_ignore=1
     ip -n hf-backend address add 10.30.0.20/24 dev back
     ip -n hf-backend address add fd30::20/64 dev back nodad
