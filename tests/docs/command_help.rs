@@ -8,7 +8,7 @@ use crate::page;
 use crate::source::between;
 
 fn help(words: &[&str]) -> String {
-    // Without a terminal, the help has 100 columns, unless the environment says otherwise.
+    // Without a terminal, the help has 100 columns, unless COLUMNS is set.
     stdout_of(
         Command::new(env!("CARGO_BIN_EXE_holdfast"))
             .env_remove("COLUMNS")
