@@ -97,10 +97,13 @@ impl Forwarded {
     }
 
     /// Returns whether a segment that a node received belongs to a forwarded connection.
+    ///
+    /// A client whose backend has not responded may be relayed instead. The node's own SYN-ACK can even leave the gate
+    /// before a SYN that it forwarded earlier.
     #[must_use]
     pub fn matches(&self, segment: &Segment) -> bool {
         let (source, destination) = (segment.source, segment.destination);
-        self.pairs.contains_key(&(source, destination))
+        self.pairs.get(&(source, destination)).is_some_and(|pair| pair.responded)
             || self.clients.contains_key(&(destination, source))
     }
 
