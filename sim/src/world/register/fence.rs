@@ -42,6 +42,8 @@ struct Thread {
     started_ns: u64,
     frozen_until_ns: u64,
     step: Option<Step>,
+    /// The number of requests that were waiting in the channel after the last poll.
+    queued: usize,
     /// The incarnation that was last powered off, and when.
     fenced: Option<(Option<Incarnation>, u64)>,
 }
@@ -70,6 +72,7 @@ impl Fence {
             started_ns: now_ns,
             frozen_until_ns: 0,
             step: None,
+            queued: 0,
             fenced: None,
         });
         registers.into_iter().map(AnyRegister::Fenced).collect()
@@ -105,12 +108,11 @@ impl Fence {
 
     fn run_thread(&mut self, now_ns: u64, node: usize) -> Option<FenceEvent> {
         let thread = self.threads[node].as_mut().filter(|it| it.frozen_until_ns <= now_ns)?;
+        // A request is reported when it is made, because it can wait behind another group's for longer than its cause lasts.
+        let has_new_request = thread.channels.requests.len() > thread.queued;
+
         thread.step = match thread.step.take() {
-            None => {
-                return thread
-                    .receive_request(now_ns, self.plan)
-                    .then_some(FenceEvent::Requested { by: node });
-            }
+            None => thread.receive_request(now_ns, self.plan),
             Some(Step::Waiting(request, at_ns)) if at_ns <= now_ns || request.is_canceled() => {
                 request.begin().then(|| {
                     let (succeeds, end_ns) =
@@ -132,14 +134,16 @@ impl Fence {
             }
             step => step,
         };
-        None
+
+        thread.queued = thread.channels.requests.len();
+        has_new_request.then_some(FenceEvent::Requested { by: node })
     }
 }
 
 impl Thread {
-    /// Receives the next fence request. Returns whether it requires running the fence command.
-    fn receive_request(&mut self, now_ns: u64, plan: FencePlan) -> bool {
-        let Ok(request) = self.channels.requests.try_recv() else { return false };
+    /// Receives the next fence request. Returns the first step if it requires running the fence command.
+    fn receive_request(&mut self, now_ns: u64, plan: FencePlan) -> Option<Step> {
+        let request = self.channels.requests.try_recv().ok()?;
         let is_shared = |(incarnation, at_ns)| {
             incarnation == request.priority.incarnation && now_ns < at_ns + SHARED_NS
         };
@@ -147,13 +151,12 @@ impl Thread {
             if request.begin() {
                 self.report(&request, true);
             }
-            return false;
+            return None;
         }
         let delay_ns = if request.priority.first { 0 } else { plan.delay_ns };
         let boot_ns =
             if request.priority.incarnation.is_none() { self.started_ns + BOOT_NS } else { 0 };
-        self.step = Some(Step::Waiting(request, boot_ns.max(now_ns + delay_ns)));
-        true
+        Some(Step::Waiting(request, boot_ns.max(now_ns + delay_ns)))
     }
 
     fn report(&self, request: &FenceRequest, is_off: bool) {
