@@ -372,7 +372,7 @@ fn isolate_and_promote(plan: &mut Plan, core: usize, at_ns: u64) -> u64 {
 
 /// Returns the time after the last fault within which `docs/guarantees.md` promises service.
 fn bound_ns(plan: &Plan, phase: Phase) -> u64 {
-    let probes_ns = if plan.machines[0].has_many_vips { SLOW_PROBES_NS } else { 0 };
+    let probes_ns = plan.slow_probes_ns();
     if plan.faults.iter().any(|timed| matches!(timed.fault, Fault::Promote { .. })) {
         return probes_ns + MARGIN_NS;
     }
@@ -404,6 +404,12 @@ fn bound_ns(plan: &Plan, phase: Phase) -> u64 {
 }
 
 impl Plan {
+    /// Returns how much longer a cold start takes because the ARP budget delays the probes of the VIPs.
+    #[must_use]
+    pub fn slow_probes_ns(&self) -> u64 {
+        if self.machines[0].has_many_vips { SLOW_PROBES_NS } else { 0 }
+    }
+
     /// Returns the index of the witness, which follows those of the nodes.
     #[must_use]
     pub fn witness(&self) -> Option<usize> {

@@ -33,12 +33,15 @@ impl World {
             self.run_until(at_ns)?;
             self.start_node(index, None);
         }
+
+        let deadline_ns = FORMATION_TIMEOUT_NS + self.plan.slow_probes_ns();
         while !self.is_formed() {
-            if self.now_ns > FORMATION_TIMEOUT_NS {
+            if self.now_ns > deadline_ns {
                 return Err("cluster did not form in time".to_owned());
             }
-            self.step(FORMATION_TIMEOUT_NS + 1)?;
+            self.step(deadline_ns + 1)?;
         }
+
         self.run_until(self.now_ns + 20 * MS)?;
         self.formed_ns = Some(self.now_ns);
         if self.plan.groups().len() > 1 {
