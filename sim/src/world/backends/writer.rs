@@ -14,6 +14,8 @@ use engine::settings::Balance;
 #[derive(Debug)]
 pub(super) struct Writer {
     backend: usize,
+    /// The time of that SYN.
+    offered_ns: u64,
     /// The sources of the connections that the backend has been offered since it became the writer.
     connections: BTreeSet<AddrPort>,
 }
@@ -48,10 +50,12 @@ impl World {
                     ),
                 );
             }
-            let writer = self
-                .backends
-                .writer
-                .get_or_insert(Writer { backend, connections: BTreeSet::new() });
+            let writer = self.backends.writer.get_or_insert(Writer {
+                backend,
+                offered_ns: 0,
+                connections: BTreeSet::new(),
+            });
+            writer.offered_ns = self.now_ns;
             writer.connections.insert(header.source);
         }
         let is_current =
@@ -60,7 +64,8 @@ impl World {
             self.backends
                 .finished
                 .extend(header.has(flags::FIN).then_some((backend, header.source)));
-        } else if header.payload_len > 0 && !self.repeats_after_failback(backend, header.source) {
+        } else if header.payload_len > 0 && !self.repeats_to_restored_writer(backend, header.source)
+        {
             return Err(format!(
                 "two writers: backend {backend} received data from {:?} after it was replaced",
                 header.source
@@ -69,19 +74,21 @@ impl World {
         Ok(())
     }
 
-    /// Returns whether a closed connection retransmits to a backend that has recovered, and is the preferred writer.
-    /// Until the next SYN, no segment reveals that failback.
-    fn repeats_after_failback(&self, backend: usize, source: AddrPort) -> bool {
+    /// Returns whether a closed connection retransmits to a backend that may have become the writer again, by a failback
+    /// or because its successor has failed. Until the next SYN, no segment reveals that change.
+    fn repeats_to_restored_writer(&self, backend: usize, source: AddrPort) -> bool {
+        let Some(writer) = &self.backends.writer else { return false };
         let pool = &self.plan.machines[0].shard.pools[0];
         let rank = |index: usize| (pool.backends[index].backup, index);
+
+        let may_fail_back = pool.balance == Balance::SingleWriter { failback: true }
+            && rank(backend) <= rank(writer.backend)
+            && !self.backends.had_outage(backend, self.now_ns, |_| true);
+        let has_successor_failed =
+            self.backends.had_outage(writer.backend, writer.offered_ns, |_| true);
+
         self.backends.finished.contains(&(backend, source))
-            && pool.balance == Balance::SingleWriter { failback: true }
-            && self
-                .backends
-                .writer
-                .as_ref()
-                .is_some_and(|writer| rank(backend) <= rank(writer.backend))
-            && !self.backends.had_outage(backend, self.now_ns, |_| true)
+            && (may_fail_back || has_successor_failed)
     }
 
     /// Checks that faults explain why a connection goes to `backend` rather than to the writer or a preferred backend.
