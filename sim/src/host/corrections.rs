@@ -43,12 +43,20 @@ struct Sender {
     acked: u32,
     /// The sequence number of the FIN, and the number of received ACKs that cover everything except the FIN.
     fin: Option<(u32, u16)>,
-    /// The headers of the latest segment after the handshake.
+    /// The headers of the latest segment, without the options of a SYN.
     headers: Vec<u8>,
+    /// Whether the peer has acknowledged the SYN.
+    is_synchronized: bool,
 }
 
 fn is_before(a: u32, b: u32) -> bool {
     a.wrapping_sub(b).cast_signed() < 0
+}
+
+fn without_options(frame: &[u8], header: &Header) -> Vec<u8> {
+    let mut headers = frame[..header.at + 20].to_vec();
+    headers[header.at + 12] = 5 << 4;
+    headers
 }
 
 impl Corrections {
@@ -66,6 +74,7 @@ impl Corrections {
         let mut window = header.window;
         if is_before(sender.acked, header.ack) && !is_before(sender.sent, header.ack) {
             sender.acked = header.ack;
+            sender.is_synchronized = true;
             // A zero window stops smoltcp's retransmissions, and in LAST-ACK it ignores the update that follows.
             window = window.max(u16::from(header.ack != sender.sent));
         } else if header.ack == sender.acked && is_before(header.ack.wrapping_add(1), sender.sent) {
@@ -102,8 +111,14 @@ impl Corrections {
         let (endpoints, end) = ((header.source, header.destination), header.end());
         if header.has(flags::SYN) {
             self.connections.retain(|sender| sender.endpoints != endpoints);
-            let (acked, headers) = (header.seq, Vec::new());
-            self.connections.push(Sender { endpoints, sent: end, acked, fin: None, headers });
+            self.connections.push(Sender {
+                endpoints,
+                sent: end,
+                acked: header.seq,
+                fin: None,
+                headers: without_options(frame, &header),
+                is_synchronized: false,
+            });
         }
         let Some(sender) = self.connections.iter_mut().find(|it| it.endpoints == endpoints) else {
             return;
@@ -129,13 +144,13 @@ impl Corrections {
         }
     }
 
-    /// Returns the challenge ACK for a SYN that belongs to an existing connection, if that has sent anything.
+    /// Returns the challenge ACK for a SYN that belongs to a synchronized connection (RFC 5961 4.2).
     pub fn challenge(&self, syn: &[u8]) -> Option<Vec<u8>> {
         let syn = Header::read(syn)?;
         let endpoints = (syn.destination, syn.source);
         let sender = self.connections.iter().find(|it| it.endpoints == endpoints)?;
 
-        let mut ack = Some(sender.headers.clone()).filter(|headers| !headers.is_empty())?;
+        let mut ack = sender.is_synchronized.then(|| sender.headers.clone())?;
         ack[syn.at + 4..][..4].copy_from_slice(&sender.sent.to_be_bytes());
         ack[syn.at + 13] = flags::ACK;
         fix_length(&mut ack);

@@ -187,3 +187,18 @@ fn retransmits_after_zero_window_in_last_ack() {
         assert_eq!(cable.socket(1).send_queue() == 0, corrected);
     }
 }
+
+#[test]
+fn connection_that_has_sent_only_its_syn_ack_challenges_a_syn() {
+    let cable = Cable::connected(true);
+    let [syn, syn_ack] = cable.sent.each_ref().map(|frames| {
+        let is_syn = |frame: &&Vec<u8>| Header::read(frame).is_some_and(|tcp| tcp.has(flags::SYN));
+        frames.iter().find(is_syn).unwrap()
+    });
+
+    let challenge = cable.hosts[1].corrections.challenge(syn).unwrap();
+
+    let [challenge, syn_ack] = [&challenge, syn_ack].map(|frame| Header::verified(frame).unwrap());
+    assert!(challenge.has(flags::ACK) && !challenge.has(flags::SYN));
+    assert_eq!((challenge.seq, challenge.ack), (syn_ack.end(), syn_ack.ack));
+}
