@@ -30,9 +30,10 @@ struct Interop {
 }
 
 pub fn run(args: &Args) -> bool {
-    require(
-        "install_missing wrk nmap hping3 busybox openssh-client openssh-server python3 golang-go",
-    );
+    require("install_missing wrk nmap hping3 openssh-client openssh-server python3 golang-go");
+    // The package conflicts with busybox-static, which provides the same program.
+    require("command -v busybox >/dev/null || install_missing busybox");
+
     let mut this = Interop { lab: Lab::with_pair(), is_ipv6: false, has_failed: false };
     this.lab.sh("ip address add 10.77.0.11/24 dev lan; ip address add fd77::11/64 dev lan nodad");
     let wanted = [args.clients, args.scans, args.floods];
