@@ -193,19 +193,25 @@ fn round(
 /// Floods the service with an RSA key of this size, which is also its port.
 fn flood(lab: &Lab, bits: u16, sessions: &[Session], table: &mut Table) {
     let epochs = || ["a", "b"].map(|node| lab.node(node).epoch);
-    let (case, before) =
-        (format!("flood with RSA {bits}"), (epochs(), counter(lab, "/failures/overload")));
+    let epochs_before = epochs();
+    let primary = lab.primary();
     let mut echo = Echo::connect(lab, Echo::config(lab));
+
     let flood = lab.spawn("flood", &format!("python3 \"$CLIENTS/flood.py\" $VIP {bits}"));
     let [median, max] = echo.measure(|seconds| seconds < 10);
     table.check_progress(lab, "session", sessions);
     flood.kill();
-    let shed = counter(lab, "/failures/overload") - before.1;
-    let summary =
-        format!("{shed} handshakes shed; echo median {median:.1} ms, maximum {max:.1} ms");
+
+    let service = format!("rsa{bits}");
+    let is_warning = |line: &str| line.contains(&service) && line.contains("tls_max_handshakes");
+    let was_full = lab.log(primary).lines().any(is_warning);
+
+    let case = format!("flood with RSA {bits}");
+    let summary = format!("echo median {median:.1} ms, maximum {max:.1} ms");
     eprintln!("{case}: {summary}");
-    table.record(&format!("{case}: no stall"), shed > 0 && max < MAX_FLOOD_PAUSE_MS, summary);
-    table.record(&format!("{case}: no failover"), epochs() == before.0, "the epoch has changed");
+    table.record(&format!("{case}: full queue"), was_full, "the node logged no warning");
+    table.record(&format!("{case}: no stall"), max < MAX_FLOOD_PAUSE_MS, summary);
+    table.record(&format!("{case}: no failover"), epochs() == epochs_before, "the epoch changed");
 }
 
 fn renewal(lab: &Lab, sessions: &[Session], table: &mut Table) {
