@@ -20,6 +20,8 @@ pub(super) struct Rollback {
     /// The history, if the file is in effect.
     reply: Option<Reply<Option<History>>>,
     has_succeeded: bool,
+    /// Whether all other nodes were down when the command was given.
+    was_alone: bool,
 }
 
 impl World {
@@ -27,6 +29,7 @@ impl World {
         self.may_go_back = true;
         self.replace_file(index, self.originals[index].clone());
         let file = FileStamp { changed_ms: self.wall_clock_ms(index), ..self.file_stamp(index) };
+        let was_alone = self.processes().count() == 1;
 
         let node = &mut self.nodes[index];
         let Some(process) = &mut node.process else { return };
@@ -37,6 +40,7 @@ impl World {
             due_ns: self.now_ns,
             reply: None,
             has_succeeded: false,
+            was_alone,
         });
     }
 
@@ -85,14 +89,17 @@ impl World {
         self.undone_rollback().map_or(Ok(()), Err)
     }
 
-    /// Describes a node that runs the bad change, although all nodes are back after a successful rollback.
+    /// Describes a node that runs the bad change, although all nodes are back after a rollback.
     pub(super) fn undone_rollback(&self) -> Option<String> {
-        let rollback = self.rollback.as_ref().filter(|rollback| rollback.has_succeeded)?;
+        let rollback = self.rollback.as_ref()?;
+        let is_same_process = self.nodes[rollback.node].starts == rollback.starts;
 
+        // The command cannot succeed before the cold start, which the forced file must win.
+        let is_binding = rollback.has_succeeded || rollback.was_alone && is_same_process;
         // Only the process that got the command can order the changes without the clocks.
-        let is_ordered = self.nodes[rollback.node].starts == rollback.starts
-            || self.nodes.iter().all(|node| node.changes.wall_clock_ahead_ms == 0);
-        let is_due = is_ordered && self.processes().count() == self.nodes.len();
+        let is_ordered =
+            is_same_process || self.nodes.iter().all(|node| node.changes.wall_clock_ahead_ms == 0);
+        let is_due = is_binding && is_ordered && self.processes().count() == self.nodes.len();
 
         let (index, _) =
             self.processes().find(|(_, process)| is_due && process.running(0).edition != 0)?;
