@@ -4,7 +4,8 @@ use random::Random;
 
 use super::fast_path::forwards_first_client;
 use super::{Fault, Level, OutageKind, Plan, Register};
-use crate::net::{Direction, Station};
+use crate::host::work::{Behavior, Work};
+use crate::net::{Conditions, Direction, Station};
 use crate::time::{MS, S, US};
 
 #[derive(Clone, Copy, Debug)]
@@ -19,6 +20,10 @@ pub struct RoutedPlan {
 
 pub(super) fn plan(seed: u64) -> Plan {
     let random = &mut Random::new(seed, 180);
+    if seed % 8 == 6 {
+        return outlive_writer(random);
+    }
+
     let (needs_writer, min_nodes) = (seed.is_multiple_of(4), random.pick(&[2, 3]));
     let needs_forwarding = needs_writer || random.permille(700);
     let isolates = random.permille(if needs_writer { 800 } else { 400 });
@@ -41,6 +46,75 @@ pub(super) fn plan(seed: u64) -> Plan {
             && (!needs_writer || plan.machines[0].shard.pools[0].has_single_writer())
     })
     .in_host_mode();
+    add_router(&mut plan, isolates, random);
+
+    if isolates {
+        let at_ns = if needs_writer {
+            replace_writer(&mut plan, random)
+        } else {
+            random.magnitude(1, 1000) * MS
+        };
+        isolate(&mut plan, at_ns, random);
+    } else if random.one_in(4) {
+        let node = random.below(plan.machines.len() as u64) as usize;
+        let (at_ns, for_ns) = (random.magnitude(1, 1000) * MS, random.between(1500, 4500) * MS);
+        if random.one_in(2) {
+            plan.add_faults([(at_ns, Fault::RoutingDown { node, for_ns })]);
+        } else {
+            // The only node that keeps its session is drained, before or after the others lose theirs.
+            let others = Vec::from_iter(plan.machines[node].others());
+            plan.add_faults(
+                others.into_iter().map(|node| (at_ns, Fault::RoutingDown { node, for_ns })),
+            );
+            plan.add_faults([(random.below(2 * at_ns), Fault::Drain { node, for_ns })]);
+        }
+        plan.finalize_faults(random);
+        plan.faults_end_ns = plan.faults_end_ns.max(at_ns + for_ns);
+    }
+    plan
+}
+
+/// Generates a world in which clients miss their resets, and retransmit to a writer that has been replaced.
+fn outlive_writer(random: &mut Random) -> Plan {
+    let mut plan = Plan::find(random, &[Level::Limits], |plan| {
+        is_valid(plan)
+            && plan.register.is_binding()
+            && forwards_first_client(plan)
+            && plan.machines[0].shard.pools[0].has_single_writer()
+    })
+    .in_host_mode();
+    plan.faults.clear();
+    plan.lines.iter_mut().for_each(|(_, conditions)| *conditions = Conditions::IDEAL);
+    add_router(&mut plan, true, random);
+
+    // Half of the clients are uploading when the writer fails. The SYNs of the others reveal its successor.
+    let fails_ns = 200 * MS;
+    for (index, job) in plan.hosts.iter_mut().flat_map(|host| &mut host.jobs).enumerate() {
+        let Work::Exchange(exchange) = &mut job.work else { continue };
+        exchange.up = 2000;
+        job.behavior = Behavior { chunk: 100, pause_ns: 50 * MS, ..Behavior::PROMPT };
+        job.start_ns =
+            if index % 2 == 0 { random.below(fails_ns / 2) } else { fails_ns + random.below(S) };
+    }
+
+    // After a restart, the connections are closed. After a refusal, an isolated node still has them in its table.
+    let kind = random.pick(&[OutageKind::Restart, OutageKind::Refusal]);
+    plan.add_faults([
+        (fails_ns, Fault::Cut { line: (Station::Host(0), Direction::In), for_ns: 2 * S }),
+        (fails_ns, Fault::Backend { backend: 0, kind, for_ns: 2 * S }),
+    ]);
+    if kind == OutageKind::Refusal {
+        isolate(&mut plan, fails_ns, random);
+    } else {
+        plan.finalize_faults(random);
+    }
+    plan.faults_end_ns = plan.faults_end_ns.max(fails_ns + 2 * S);
+
+    plan
+}
+
+/// Puts the nodes behind a router. If `isolates` is set, a cut of a node's LAN spares the clients' packets.
+fn add_router(plan: &mut Plan, isolates: bool, random: &mut Random) {
     let convergence_ns = random.pick(&[1, 5, 20, 100, 300]) * MS;
     let has_learners = plan.machines.len() > 2
         && matches!(plan.register, Register::Raft { .. })
@@ -69,30 +143,6 @@ pub(super) fn plan(seed: u64) -> Plan {
             _ => {}
         }
     }
-    if isolates {
-        let at_ns = if needs_writer {
-            replace_writer(&mut plan, random)
-        } else {
-            random.magnitude(1, 1000) * MS
-        };
-        isolate(&mut plan, at_ns, random);
-    } else if random.one_in(4) {
-        let node = random.below(plan.machines.len() as u64) as usize;
-        let (at_ns, for_ns) = (random.magnitude(1, 1000) * MS, random.between(1500, 4500) * MS);
-        if random.one_in(2) {
-            plan.add_faults([(at_ns, Fault::RoutingDown { node, for_ns })]);
-        } else {
-            // The only node that keeps its session is drained, before or after the others lose theirs.
-            let others = Vec::from_iter(plan.machines[node].others());
-            plan.add_faults(
-                others.into_iter().map(|node| (at_ns, Fault::RoutingDown { node, for_ns })),
-            );
-            plan.add_faults([(random.below(2 * at_ns), Fault::Drain { node, for_ns })]);
-        }
-        plan.finalize_faults(random);
-        plan.faults_end_ns = plan.faults_end_ns.max(at_ns + for_ns);
-    }
-    plan
 }
 
 /// Returns whether `holdfast check` would accept the world's settings in routed mode.
