@@ -20,8 +20,8 @@ pub(super) struct Rollback {
     /// The history, if the file is in effect.
     reply: Option<Reply<Option<History>>>,
     has_succeeded: bool,
-    /// Whether all other nodes were down when the command was given.
-    was_alone: bool,
+    /// Whether the node was alone and held no state when the command was given.
+    precedes_cold_start: bool,
 }
 
 impl World {
@@ -29,10 +29,11 @@ impl World {
         self.may_go_back = true;
         self.replace_file(index, self.originals[index].clone());
         let file = FileStamp { changed_ms: self.wall_clock_ms(index), ..self.file_stamp(index) };
-        let was_alone = self.processes().count() == 1;
+        let is_alone = self.processes().count() == 1;
 
         let node = &mut self.nodes[index];
         let Some(process) = &mut node.process else { return };
+        let holds_state = self.plan.groups().any(|group| process.holds_state(group));
         process.offer(&self.plan.machines[index], None, Origin::Reload { file, force: true });
         self.rollback = Some(Rollback {
             node: index,
@@ -40,7 +41,7 @@ impl World {
             due_ns: self.now_ns,
             reply: None,
             has_succeeded: false,
-            was_alone,
+            precedes_cold_start: is_alone && !holds_state,
         });
     }
 
@@ -95,7 +96,7 @@ impl World {
         let is_same_process = self.nodes[rollback.node].starts == rollback.starts;
 
         // The command cannot succeed before the cold start, which the forced file must win.
-        let is_binding = rollback.has_succeeded || rollback.was_alone && is_same_process;
+        let is_binding = rollback.has_succeeded || rollback.precedes_cold_start && is_same_process;
         // Only the process that got the command can order the changes without the clocks.
         let is_ordered =
             is_same_process || self.nodes.iter().all(|node| node.changes.wall_clock_ahead_ms == 0);
