@@ -161,6 +161,13 @@ pub enum RestartStage {
     Rejoining = 4,
 }
 
+impl RestartStage {
+    /// Returns whether the sender is on its way to a restart, and would pass on any group that it was given.
+    pub(crate) fn is_leaving(self) -> bool {
+        matches!(self, RestartStage::Yielding | RestartStage::Queued | RestartStage::Restarting)
+    }
+}
+
 impl Fields {
     pub(crate) fn write(&self, mut put: impl FnMut(&[u8])) {
         let mut field = |tag: u8, parts: &[&[u8]]| {

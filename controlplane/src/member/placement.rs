@@ -116,6 +116,7 @@ impl<R: Register> Member<R> {
         let is_healthy = self.peers[home.index].heartbeat().is_some_and(is_eligible)
             && self.peers[home.index].faults().impairment() <= self.fitness.own.faults.impairment()
             && !self.peers[home.index].lacks_register()
+            && !self.peers[home.index].restart_stage(now_us).is_leaving()
             && self.peers.is_fully_reachable(home.index, now_us);
         let failback = &mut self.switchovers.failback;
         if !is_healthy || self.quarantine.is_some() {

@@ -28,7 +28,6 @@ use contract::{Epoch, PeerIndex, Report, Transfer};
 
 use crate::backoff::Backoff;
 use crate::events::{AbortReason, Event, SpareReason};
-use crate::fields::RestartStage::{Queued, Restarting, Yielding};
 use crate::fitness::{Faults, Test};
 use crate::identity::{NodeId, NodeName, number_of};
 use crate::message::Heartbeat;
@@ -238,8 +237,7 @@ impl<R: Register> Member<R> {
         let is_reachable = link_up && lan_works;
 
         // A planned restart is checked first, so that the peer is not reported as unreachable.
-        let is_leaving =
-            link_up && matches!(candidate.restart_stage(now_us), Yielding | Queued | Restarting);
+        let is_leaving = link_up && candidate.restart_stage(now_us).is_leaving();
         let is_returning = backup.is_none()
             && self.awaits_restart_of(now_us, index)
             && !(is_reachable && self.conversion_target(index).is_some());
