@@ -8,7 +8,7 @@ OPTIMIZED=$PGO/release/holdfast
 
 # The crates of the packet path. The profile must yield hot functions in each of the first list.
 HOT_CRATES=(engine replication runner worker)
-PROFILED_CRATES=("${HOT_CRATES[@]}" dpdk fastpath worker_config)
+PROFILED_CRATES=("${HOT_CRATES[@]}" dpdk fastpath worker-config)
 
 # Makes the plain build, and discards all results if it has changed.
 prepare_builds() {
@@ -45,7 +45,10 @@ find_profdata() {
 
 # Cargo does not notice the flags that a wrapper adds, so the affected crates are removed first.
 rebuild() {
-    local -x CARGO_TARGET_DIR=$PGO RUSTC_WRAPPER=$REPO/scripts/pgo.d/rustc PGO_CRATES=${PROFILED_CRATES[*]}
+    local -x CARGO_TARGET_DIR=$PGO RUSTC_WRAPPER=$REPO/scripts/pgo.d/rustc
+    # The compiler's name for a package has underscores in place of hyphens.
+    local -x PGO_CRATES=${PROFILED_CRATES[*]//-/_}
+
     cargo clean --quiet --release "${PROFILED_CRATES[@]/#/--package=}"
     "$REPO/scripts/setup" holdfast
 }
