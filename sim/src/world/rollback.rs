@@ -20,7 +20,7 @@ pub(super) struct Rollback {
     /// The history, if the file is in effect.
     reply: Option<Reply<Option<History>>>,
     has_succeeded: bool,
-    /// Whether the node was alone and held no state when the command was given.
+    /// Whether the node was alone, held no state, and already ran the file when the command was given.
     precedes_cold_start: bool,
 }
 
@@ -34,6 +34,7 @@ impl World {
         let node = &mut self.nodes[index];
         let Some(process) = &mut node.process else { return };
         let holds_state = self.plan.groups().any(|group| process.holds_state(group));
+        let runs_file = process.running(0).edition == 0;
         process.offer(&self.plan.machines[index], None, Origin::Reload { file, force: true });
         self.rollback = Some(Rollback {
             node: index,
@@ -41,7 +42,7 @@ impl World {
             due_ns: self.now_ns,
             reply: None,
             has_succeeded: false,
-            precedes_cold_start: is_alone && !holds_state,
+            precedes_cold_start: is_alone && !holds_state && runs_file,
         });
     }
 
