@@ -37,6 +37,7 @@ fn haproxy_and_nginx_confirm_the_table() {
             let is_right = match expected {
                 Some(Verdict::Admit) => own && others == [true; 2],
                 Some(Verdict::Refuse) => !own && others == [false; 2],
+                Some(Verdict::AsNewerOpenSsl) => !own,
                 Some(_) => !own && others.contains(&true),
                 None => !own || others.contains(&true),
             };

@@ -20,6 +20,8 @@ pub enum Verdict {
     Refuse,
     /// Holdfast refuses the client, although HAProxy or nginx admits it.
     Stricter,
+    /// Holdfast refuses the client. HAProxy and nginx admit it with OpenSSL 3.0.19, but not with 3.0.22.
+    AsNewerOpenSsl,
     /// The variation does not apply to this position.
     Skip,
 }
@@ -117,7 +119,7 @@ const VARIATIONS: &[Variation] = &[
         list(c, i).extensions.push(extension(AUTHORITY_KEY_ID, false, &sequence(&[&tlv(0x80, "x")])));
     }),
     ("critical list extension", [R; 4], |c, i| list(c, i).extensions.push(extension(UNKNOWN, true, TRUE))),
-    ("delta list", [S; 4], |c, i| list(c, i).extensions.push(extension("2.5.29.27", true, &[2, 1, 1]))),
+    ("delta list", [Verdict::AsNewerOpenSsl; 4], |c, i| list(c, i).extensions.push(extension("2.5.29.27", true, &[2, 1, 1]))),
     ("list for some reasons", [R; 4], |c, i| scope(c, i, &tlv(0x83, [6, 0x40]))),
     ("list for clients", [A, X, R, R], |c, i| scope(c, i, &tlv(0x81, [0xff]))),
     ("list for CAs", [R, R, A, X], |c, i| scope(c, i, &tlv(0x82, [0xff]))),
