@@ -177,6 +177,27 @@ fn machines_with_empty_disks_rejoin_a_promoted_backup() {
 }
 
 #[test]
+fn machines_at_new_addresses_join_a_promoted_primary() {
+    let site = Site::start();
+    let forwarded = site.connect(FORWARDED);
+
+    site.lose_majority_with(site.backup);
+    site.run("promote", site.primary, &["--force"]).unwrap();
+    let relayed = site.connect(RELAYED);
+
+    for (machine, number) in [("w", "39"), (site.backup, "32")] {
+        std::fs::remove_dir_all(site.lab.file(&format!("{machine}.register"))).unwrap();
+        site.lab.run(&["renumber", machine, number]);
+    }
+    site.run("reload", site.primary, &[]).unwrap();
+
+    site.regain_majority_with(site.backup);
+    site.lab.fail_over_from(site.primary);
+    echo(&forwarded).unwrap();
+    echo(&relayed).unwrap();
+}
+
+#[test]
 fn switchover_to_an_unfit_node_needs_force() {
     let site = Site::start();
     site.lab.sh_on(site.backup, "ip route add blackhole 10.77.0.20");

@@ -53,6 +53,11 @@ impl<R: Register> Member<R> {
         Ok(Accepted::Done)
     }
 
+    /// Returns the view under which this node serves ahead of the register, if it does.
+    pub(super) fn assumed_view(&self) -> Option<&View> {
+        self.promotion.as_ref().and_then(Promotion::view)
+    }
+
     pub(super) fn start_promotion(&mut self, now_us: u64) {
         // The outcome of a running fence command must still be collected.
         if !self.register.has_fence() || self.register.cancel_fence() {
@@ -105,7 +110,7 @@ impl<R: Register> Member<R> {
     /// Returns whether this node must drop its state because of its own promotion, or that of a peer.
     pub(super) fn is_overruled(&self, now_us: u64) -> bool {
         let view = self.register.view();
-        let assumed = self.promotion.as_ref().and_then(Promotion::view);
+        let assumed = self.assumed_view();
 
         self.peers.reachable(now_us).any(|(index, beat)| {
             let peer = self.peers[index].id();

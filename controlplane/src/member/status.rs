@@ -19,7 +19,8 @@ const UNKNOWN_KEY: &str =
 impl<R: Register> Member<R> {
     /// Returns the status without the parts that the rollout adds.
     pub fn status(&self, now_us: u64) -> MemberStatus {
-        let view = self.register.view();
+        // After a promotion, the register still lists the nodes that are down.
+        let view = self.assumed_view().unwrap_or(self.register.view());
         let state = match self.state() {
             NodeState::Withdrawn => NodeState::Spare,
             state => state,
@@ -59,7 +60,7 @@ impl<R: Register> Member<R> {
                 .routing
                 .as_ref()
                 .map(|routing| routing.announcers(now_us, &self.peers)),
-            epoch: view.epoch.0,
+            epoch: self.register.view().epoch.0,
             primary: view.primary.map(|node| node.to_string()),
             in_sync: in_sync.iter().map(ToString::to_string).collect(),
             pair_in_sync,

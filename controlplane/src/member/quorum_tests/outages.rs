@@ -300,6 +300,33 @@ fn promoted_node_serves_and_later_admits_its_peer() {
 }
 
 #[test]
+fn promoted_node_reports_that_only_it_is_in_sync() {
+    for side in [A, B] {
+        let mut world = last_machine(side);
+        let epoch = world.status(side).epoch;
+        world.command(side, &RoleCommand::Promote).unwrap();
+        world.run_ms(2 * TIMEOUT_MS);
+
+        let status = world.status(side);
+        assert_eq!(status.primary.as_ref(), Some(&status.node));
+        assert_eq!(status.in_sync, [status.node]);
+        assert!(!status.peers[0].in_sync);
+        assert_eq!(status.epoch, epoch);
+    }
+}
+
+#[test]
+fn promotion_does_not_interrupt_a_primary_that_serves_alone() {
+    let mut world = out_of_sync(RegisterType::External);
+    world.members[B] = None;
+    world.register_cut[A] = true;
+    world.run_ms(2 * TIMEOUT_MS);
+
+    assert_eq!(world.command(A, &RoleCommand::Promote), Ok(Accepted::NothingToDo));
+    assert_eq!((world.role(A), world.directive(A).silent), (OPEN, false));
+}
+
+#[test]
 fn mistaken_promotion_is_refused_or_undone() {
     let mut world = formed(RegisterType::External);
     let refusal = RoleCommandError::PeerRunning { peer: id(A, 1).name };
