@@ -296,6 +296,16 @@ fn bulk_transfers_every_byte_in_each_direction() {
 }
 
 #[test]
+fn bulk_limit_excludes_bytes_that_arrive_before_the_measurement() {
+    let behavior = Behavior { server: Server::Stream, ..Behavior::default() };
+    let load = Bulk::new(Direction::Down, 2, Some(1_000_000));
+
+    // The first stream receives data while the second is still waiting to connect.
+    let (_, recorded) = run_clean(behavior, load, Plan { ramp_ns: 100 * MS, ..plan(None) });
+    assert!((2_000_000..2_100_000).contains(&recorded.bytes_down), "{}", recorded.bytes_down);
+}
+
+#[test]
 fn bulk_detects_corruption_and_early_close() {
     let behavior =
         Behavior { server: Server::Stream, corrupt: Some((0, 50_000)), ..Behavior::default() };

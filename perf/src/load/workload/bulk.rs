@@ -48,6 +48,8 @@ struct Stream {
     written: u64,
     /// Number of bytes acknowledged (for uploads) or received.
     done: u64,
+    /// Number of bytes that arrived before the measurement. They count toward neither the result nor the limit.
+    unmeasured: u64,
     progress_ns: u64,
     longest_stall_ns: u64,
     is_active: bool,
@@ -136,7 +138,7 @@ impl Bulk {
             stream.progress_ns = context.now_ns;
             context.meter.stalled(gap_ns);
         }
-        if stream.is_active && done >= self.limit {
+        if stream.is_active && done - stream.unmeasured >= self.limit {
             self.end(context, index, None);
         }
     }
@@ -189,6 +191,7 @@ impl Workload for Bulk {
             }
             let stream = &mut self.streams[index as usize];
             stream.is_active = true;
+            stream.unmeasured = stream.done;
             stream.progress_ns = context.now_ns;
             self.active += 1;
             self.write(context, index);
