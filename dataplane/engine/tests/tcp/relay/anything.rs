@@ -41,6 +41,8 @@ proptest! {
         let mut config = relay_config(3);
         // Allow time for several SYNs, so that a lost SYN does not count against the backend.
         config.pools[0].connect_timeout_us = 8_000_000;
+        // If the last ACK is lost, TIME-WAIT must outlast the peer's retransmission timeout, or its FIN gets a RST.
+        config.tcp.msl_us = 30_000_000;
         config.services[0].keepalive = Some(KEEPALIVE);
         if low_memory {
             (config.pool_blocks, config.tx_segments) = (300, 300);
