@@ -11,6 +11,8 @@ PROGRAMS=(holdfast holdfast-perf holdfast-probe echo-server drill sim)
 LABS=${LABS:-$((2 * $(nproc) < 8 ? 2 * $(nproc) : 8))}
 # A busy virtual machine can stall a node for longer than the lab's default of 50 ms.
 export LAB_DETECTION_MS=${LAB_DETECTION_MS:-200}
+# The binaries run without Cargo, so they do not get this default from .cargo/config.toml.
+export PROPTEST_RNG_SEED=${PROPTEST_RNG_SEED:-0}
 
 # build_tests SET CARGO-ARGUMENT…: records the path and the package directory of each test binary.
 build_tests() {
