@@ -1,6 +1,7 @@
 mod checks;
 mod direct;
 mod groups;
+mod last_release;
 mod learners;
 mod manual;
 mod names;

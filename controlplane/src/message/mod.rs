@@ -28,6 +28,8 @@
 pub(crate) mod codec;
 mod heartbeat;
 #[cfg(test)]
+mod last_release_tests;
+#[cfg(test)]
 mod tests;
 
 use arrayvec::ArrayVec;
