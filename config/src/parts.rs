@@ -199,7 +199,6 @@ impl NodeConfig {
             content: content_manifest(content),
             source: Some(self.shared_source()),
             log_version: versions.log,
-            log_revision: contract::LOG_REVISION,
             link_version: versions.link,
             snapshot_version: versions.snapshot,
             workers: u16::try_from(self.node.cores.len()).unwrap_or(u16::MAX),

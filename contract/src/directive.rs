@@ -4,12 +4,9 @@ use std::fmt;
 
 use crate::ids::{BatchNumber, Epoch, Incarnation, Link, MAX_PEERS, PeerIndex};
 
-/// The log format version. Nodes with different versions cannot follow each other's logs. It must be incremented whenever
-/// a record body or its effect on a shard changes, unless a new [`LOG_REVISION`] makes the change optional.
+/// The log format version. Nodes with different versions cannot follow each other's logs, and upgrade by snapshot. A
+/// release must raise it if it changes a record or its effect on a shard.
 pub const LOG_VERSION: u16 = 7;
-/// Counts the additions to the current log version. A primary writes a newer record only if all of its partners can apply
-/// it, so nodes of different revisions remain in sync.
-pub const LOG_REVISION: u8 = 3;
 
 /// Whether a primary holds its packets in the gate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -51,8 +48,6 @@ pub struct PeerLog {
     pub votes: Votes,
     /// Whether the log's keys must include the [`LinkSecret`](crate::LinkSecret) agreed with the peer.
     pub forward_secret: bool,
-    /// The peer's [`LOG_REVISION`], unless no heartbeat of this incarnation has arrived.
-    pub revision: Option<u8>,
 }
 
 /// The sets in which a node votes. Under the majority commit rule, a packet waits for a majority of each set. The
@@ -149,19 +144,9 @@ pub struct Directive {
     /// The peer that serves this group. Set only if there are several groups.
     pub primary: Option<PeerIndex>,
     pub routed: Option<Routed>,
-    /// This node's [`LOG_REVISION`].
-    pub own_revision: u8,
 }
 
 impl Directive {
-    /// Returns the latest [`LOG_REVISION`] that this node and all of its partners support. A partner without a
-    /// heartbeat has followed the log so far, so it supports at least the `current` revision.
-    #[must_use]
-    pub fn log_revision(&self, current: u8) -> u8 {
-        let partners = self.logs.iter().flatten().map(|log| log.revision.unwrap_or(current));
-        partners.fold(self.own_revision, u8::min)
-    }
-
     /// The initial directive.
     pub const SPARE: Directive = Directive {
         epoch: Epoch(0),
@@ -179,7 +164,6 @@ impl Directive {
         converts_to: 0,
         primary: None,
         routed: None,
-        own_revision: LOG_REVISION,
     };
 }
 

@@ -14,8 +14,8 @@ pub mod secret;
 pub use announcer::Announcer;
 pub use arp_budget::ArpBudget;
 pub use directive::{
-    Directive, GateMode, LOG_REVISION, LOG_VERSION, LanResponses, Majority, Mismatch, Outcomes,
-    PeerLog, ProbeCounts, Report, Role, Routed, Transfer, Votes,
+    Directive, GateMode, LOG_VERSION, LanResponses, Majority, Mismatch, Outcomes, PeerLog,
+    ProbeCounts, Report, Role, Routed, Transfer, Votes,
 };
 pub use ids::{
     Address, BatchNumber, Epoch, Incarnation, Link, MAX_GROUPS, MAX_LINKS, MAX_PEERS, Path,

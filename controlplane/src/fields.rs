@@ -23,6 +23,9 @@ const PROPOSAL: u8 = 8;
 const PATHS: u8 = 12;
 const AVAILABILITY: u8 = 13;
 
+/// Marks a heartbeat of release 0.7.0 or later. Given a lower value, a primary of 0.7.0 turns features off.
+pub const CURRENT_GENERATION: u8 = 3;
+
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Fields {
     pub version: Version,
@@ -32,7 +35,7 @@ pub struct Fields {
     /// The [number](crate::Offer::number) of the offer that the sender has abandoned.
     pub abandoned: Option<u64>,
     pub restart: RestartStage,
-    /// See [`PeerLog::revision`](contract::PeerLog::revision).
+    /// See [`CURRENT_GENERATION`].
     pub log_revision: u8,
     pub fitness: Fitness,
     pub clients: Sample,

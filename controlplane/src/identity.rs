@@ -115,8 +115,6 @@ pub struct Identity {
     pub source: Option<Manifest>,
     /// Version of the input log that this binary writes and applies.
     pub log_version: u16,
-    /// The latest [revision](contract::LOG_REVISION) of that version that this binary has.
-    pub log_revision: u8,
     /// Version of the link datagrams that this binary sends and accepts.
     pub link_version: u16,
     /// Version of the snapshots that this binary writes and reads.
@@ -195,7 +193,6 @@ impl Identity {
             content: Manifest::new(""),
             source: None,
             log_version: 1,
-            log_revision: contract::LOG_REVISION,
             link_version: 1,
             snapshot_version: 1,
             workers: 1,

@@ -93,7 +93,6 @@ fn member() -> Node {
         content: Manifest::new(""),
         source: Some(Manifest::new("x = 1")),
         log_version: 7,
-        log_revision: contract::LOG_REVISION,
         link_version: 3,
         snapshot_version: 6,
         workers: 2,
@@ -237,7 +236,7 @@ fn heartbeat(action: &Action, now_us: u64) -> Heartbeat {
             version: Version { generation: epoch, is_edit: bit(1) },
             restart: [RestartStage::None, RestartStage::Queued, RestartStage::Restarting]
                 [usize::from(action.view % 3)],
-            log_revision: contract::LOG_REVISION,
+            log_revision: controlplane::fields::CURRENT_GENERATION,
             ..Fields::default()
         }),
         view: View {

@@ -523,7 +523,6 @@ impl World {
             carries_state,
             votes: Votes::NONE,
             forward_secret: false,
-            revision: Some(contract::LOG_REVISION),
         };
         let first = log(PEERS[0], bit(4), !bit(4) || bit(5));
         let second = log(PEERS[1], !bit(4), bit(5));

@@ -66,21 +66,12 @@ impl<R: Register> Member<R> {
             converts_to,
             primary: self.serving_peer(now_us),
             routed: None,
-            own_revision: self.peers.identity().log_revision,
         }
     }
 
     fn log_with(&self, partner: Partner, required: bool, votes: Votes) -> PeerLog {
         let peer = &self.peers[partner.index];
         let beat = peer.heartbeat().filter(|_| peer.id() == Some(partner.id));
-
-        // An incarnation that has ended reads no more records. A lower revision would turn features
-        // off until the register has removed it.
-        let revision = if peer.has_ended(partner.id) {
-            Some(contract::LOG_REVISION)
-        } else {
-            beat.map(|beat| beat.log_format().revision)
-        };
 
         PeerLog {
             epoch: partner.log,
@@ -91,7 +82,6 @@ impl<R: Register> Member<R> {
             carries_state: partner.state_transferred,
             votes,
             forward_secret: self.peers.exchanges.applies(partner.index, beat),
-            revision,
         }
     }
 }

@@ -104,7 +104,7 @@ impl<R: Register> Member<R> {
             routing: self.routing.as_ref().map(|routing| routing.state_for(to)),
             relays,
             proposal,
-            log_revision: self.peers.identity().log_revision,
+            log_revision: crate::fields::CURRENT_GENERATION,
             ..self.mandate.fields
         }
     }

@@ -194,7 +194,6 @@ impl<R: Register> Member<R> {
                     carries_state: false,
                     votes: Votes::NONE,
                     forward_secret: exchanges.applies(index, peer.heartbeat()),
-                    revision: None,
                 });
             }
         }

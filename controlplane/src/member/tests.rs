@@ -303,7 +303,6 @@ fn stalled_primary_is_silent_until_peer_responds() {
         carries_state: false,
         votes: Votes::steady(true),
         forward_secret: false,
-        revision: Some(contract::LOG_REVISION),
     };
     let logs = [Some(log), None, None];
     let expected =

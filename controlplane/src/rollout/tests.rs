@@ -168,39 +168,6 @@ fn offer_is_not_sent_to_previous_release() {
     assert_eq!(heartbeat.offered, None);
 }
 
-#[test]
-fn log_revision_is_that_of_the_peer() {
-    for (is_older, revision) in [(false, contract::LOG_REVISION), (true, 0)] {
-        let mut pair = World::pair_with(Default::default());
-        if is_older {
-            pair.member_mut(1).members[0].peers_mut().omit_fields();
-        }
-        assert_eq!(pair.form().log(0).unwrap().revision, Some(revision));
-    }
-}
-
-#[test]
-fn restarted_backup_does_not_lower_the_log_revision() {
-    let mut pair = World::formed(2);
-    pair.register_cut[0] = true;
-
-    pair.start(1, 9);
-    pair.run_ms(20);
-
-    assert!(pair.log(0).is_some(), "the register should not have removed the backup");
-    assert_eq!(pair.directive(0).log_revision(0), contract::LOG_REVISION);
-}
-
-#[test]
-fn partner_without_a_heartbeat_neither_lowers_nor_raises_the_log_revision() {
-    let mut directive = World::formed(2).directive(0);
-    directive.logs[0].as_mut().unwrap().revision = None;
-
-    for current in 0..=contract::LOG_REVISION {
-        assert_eq!(directive.log_revision(current), current);
-    }
-}
-
 /// Returns a pair in which node b has restarted with node a's offer, and waits for the switchover.
 fn awaiting_switchover() -> World {
     let mut pair = World::pair(Some(running(0, 1, "old\n")), None);

@@ -243,7 +243,6 @@ impl World {
             content: Manifest::new(""),
             source: None,
             log_version: self.log_versions[side as usize],
-            log_revision: contract::LOG_REVISION,
             link_version: 1,
             snapshot_version: 1,
             workers: self.workers[side as usize],

@@ -233,7 +233,6 @@ impl BenchNode {
             carries_state: false,
             votes: Votes::NONE,
             forward_secret: false,
-            revision: Some(contract::LOG_REVISION),
         };
         let logs = [peer.map(Incarnation).map(log), None, None];
         let directive = Directive { epoch, role, logs, ..Directive::SPARE };

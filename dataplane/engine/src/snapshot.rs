@@ -33,6 +33,11 @@ pub enum SnapshotError {
         "unsupported snapshot version {found}: expected {expected}; run the same release on both nodes"
     )]
     Version { found: u16, expected: u16 },
+    #[error(
+        "the state has a format from before release 0.7.0; upgrade all nodes to 0.7.0 first, and if they already run \
+         it, stop and start the whole cluster"
+    )]
+    Outdated,
     #[error("snapshot has {extra} trailing bytes")]
     Trailing { extra: usize },
     /// The snapshot exceeds a configured capacity.

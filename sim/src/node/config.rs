@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use contract::{Incarnation, KeyRing, LOG_VERSION};
+use contract::{Incarnation, KeyRing};
 use controlplane::{Identity, Manifest, MemberConfig, NodeName};
 use crossbeam::channel::Sender;
 use engine::settings::{Settings, TlsSettings};
@@ -43,8 +43,7 @@ pub(super) fn identity(
         config: manifest(Misconfig::Configuration, &machine.source()),
         content: manifest(Misconfig::Content, ""),
         source: machine.sizing.map(|_| Manifest::new(machine.source())),
-        log_version: LOG_VERSION,
-        log_revision: machine.log_revision,
+        log_version: machine.log_version,
         link_version: frame::VERSION.into(),
         snapshot_version: SNAPSHOT_VERSION,
         workers: machine.workers,

@@ -98,7 +98,7 @@ pub enum Level {
     ///
     /// A survivor's start does not excuse a world, because `world/outage` checks what it keeps, resets and sends.
     Outages,
-    /// Worlds of several levels whose nodes have different log revisions, and are upgraded or rolled back in turn.
+    /// Worlds of several levels whose nodes have different log versions, and are upgraded or rolled back in turn.
     Upgrades,
     /// Clients of a relay fill the buffers and vanish, while the clients of another service must be served.
     Overload,

@@ -154,8 +154,8 @@ impl World {
                 let file = Machine { sizing: Some(sizing), ..self.plan.machines[node].clone() };
                 self.edit_file(node, file, restarts);
             }
-            Fault::Install { node, log_revision } => {
-                self.plan.machines[node].log_revision = log_revision;
+            Fault::Install { node, log_version } => {
+                self.plan.machines[node].log_version = log_version;
                 self.restart_unit(node);
             }
             Fault::Renew { node } => self.edit_file(node, self.plan.machines[node].clone(), false),

@@ -94,11 +94,10 @@ impl World {
         }
 
         // The installed release does not depend on the configuration with which it starts.
-        let log_revision = self.plan.machines[index].log_revision;
-        let machine = &Machine { log_revision, ..machine.clone() };
+        let log_version = self.plan.machines[index].log_version;
+        let machine = &Machine { log_version, ..machine.clone() };
 
         let node = &mut self.nodes[index];
-        node.log_revision = log_revision;
         (node.was_stopped, node.storing) = (false, None);
         (node.starts, node.started_ns) = (node.starts + 1, self.now_ns);
         // Each boot gives the clock a new origin.

@@ -43,7 +43,6 @@ impl World {
                 .or_else(difference)
                 .or_else(|| self.unfinished_change())
                 .or_else(|| self.undone_rollback())
-                .or_else(|| self.outdated_revision())
                 .or_else(|| self.unfinished_transition())
             {
                 None => {

@@ -114,7 +114,7 @@ impl Shard {
             apply(self, &replaced);
         }
         let options = std::mem::take(&mut self.options);
-        let result = self.apply_settings(now, &new, content, egress);
+        let result = self.apply_settings(now, &new, content, &|_, _| false, egress);
         self.options = options;
         result
     }

@@ -4,7 +4,6 @@ use super::{Connections, Refusal, Slots, Usage};
 use crate::addr::Addr;
 use crate::retired::Files;
 use crate::settings::{ServiceKind, Settings};
-use crate::shard::Correction;
 use crate::tcp::Shared;
 
 /// A client was denied, or would exceed a limit.
@@ -32,7 +31,7 @@ impl Connections<'_> {
             return Err(Rejected);
         }
         let Some(refusal) = refusal.or_else(|| {
-            let source = self.shared.source_at_syn(self.config, service, client);
+            let source = self.config.source_at_syn(service, client);
             self.group.claim_client(self.config, &mut self.shared.digest, service, source)
         }) else {
             return Ok(());
@@ -62,9 +61,7 @@ pub(crate) fn refusal(
     if limits.max_blocks.is_some_and(|limit| used >= limit - limit / 8) {
         return Some(Refusal::Memory);
     }
-    if let Some(refusal) =
-        usage.source_refusal(config, shared.source_at_syn(config, service, client))
-    {
+    if let Some(refusal) = usage.source_refusal(config, config.source_at_syn(service, client)) {
         return Some(refusal);
     }
 
@@ -80,7 +77,6 @@ pub(crate) fn refusal(
 
     let free =
         config.max_connections as usize - slots.table().len() + usage.time_waits().len as usize;
-    let exceeds_share = usage.exceeds_table_share(files, service, 1 + legs, free)
-        && shared.has(Correction::SharedTables);
+    let exceeds_share = usage.exceeds_table_share(files, service, 1 + legs, free);
     (free < needed || exceeds_share).then_some(Refusal::Full)
 }

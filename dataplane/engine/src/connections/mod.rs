@@ -25,7 +25,6 @@ use crate::retired::Files;
 use crate::service::relay::{Relay, Why};
 use crate::service::{ByteStream, ServiceState};
 use crate::settings::Settings;
-use crate::shard::Correction;
 use crate::snapshot::{Reader, SnapshotError};
 use crate::tcp::stream::Stream;
 use crate::tcp::tcb::{Tcb, TcbFlags};
@@ -185,9 +184,7 @@ impl Connections<'_> {
         let evictions = self.shared.counters.silent_evictions;
 
         while let Some(id) = self.scheduler.pop_expired(self.now) {
-            if self.shared.has(Correction::RelayIdleTimeout) {
-                self.slots.share_progress(id, self.now);
-            }
+            self.slots.share_progress(id, self.now);
             let mut context = context!(self);
             let Some(slot) = self.slots.get_mut(id) else { continue };
             context.charge_to(&slot.tcb);

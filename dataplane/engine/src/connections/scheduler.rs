@@ -3,7 +3,6 @@
 use std::collections::VecDeque;
 
 use super::slots::Slots;
-use crate::shard::Correction;
 use crate::snapshot::{Reader, SnapshotError, Writer, ensure};
 use crate::tcp::stream::{Event, dispatch, reserved_blocks};
 use crate::tcp::tcb::{Tcb, TcbFlags};
@@ -167,11 +166,8 @@ impl Scheduler {
     pub fn wake_starved(&mut self, slots: &mut Slots, context: &mut Context<'_>) {
         let buffers = &context.shared.buffers;
         // With fewer free resources, a write would fail and the connection would starve again.
-        // A service with a share of its own does not depend on what the others have left.
-        let has_blocks = context.shared.has(Correction::SharedBuffers)
-            || buffers.blocks.unused() as usize > reserved_blocks(buffers.blocks.capacity());
-        let enough =
-            has_blocks && buffers.free_references() > 0 && context.shared.sent.has_space(false);
+        // The free blocks do not matter here, because each service has a share of its own.
+        let enough = buffers.free_references() > 0 && context.shared.sent.has_space(false);
         if !enough {
             return;
         }

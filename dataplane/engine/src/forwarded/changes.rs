@@ -5,7 +5,6 @@ use crate::connections::ConnectionEnd;
 use crate::pool::Pool;
 use crate::service::relay::Why;
 use crate::settings::ProxyHeader;
-use crate::shard::Correction;
 use crate::sticky::Holder;
 
 /// An event on a forwarded connection, observed by the primary.
@@ -51,10 +50,8 @@ impl Forwarded {
         pools.get(usize::from(self.pool)).is_some_and(|pool| pool.is_available(self.index))
     }
 
-    pub(crate) fn can_reopen(&self, pools: &[Pool], revision: u8) -> bool {
-        self.direct
-            && Correction::ReopenedDirect.is_in(revision)
-            && self.has_available_backend(pools)
+    pub(crate) fn can_reopen(&self, pools: &[Pool]) -> bool {
+        self.direct && self.has_available_backend(pools)
     }
 }
 
@@ -118,8 +115,7 @@ impl ForwardContext<'_> {
 
     /// Reverses [`close`](Self::close) for a direct connection whose backend has accepted a new one in its place.
     fn reopen(&mut self, id: u32) {
-        let revision = self.base.shared.revision;
-        let applies = |entry: &&Forwarded| entry.closed && entry.can_reopen(self.pools, revision);
+        let applies = |entry: &&Forwarded| entry.closed && entry.can_reopen(self.pools);
         let Some(&old) = self.table.get(id).filter(applies) else { return };
         if self.table.is_aborted(id) {
             return;
@@ -224,24 +220,14 @@ impl ForwardContext<'_> {
         self.base.end_log.record(self.base.config, old.service, ended);
     }
 
-    /// Terminates the connections that a command `ends`. If the primary tracks them, they remain in
-    /// the table until it has reset their endpoints, so that a takeover loses no RST.
+    /// Terminates the connections that a command `ends`. They remain in the table until the primary
+    /// has reset their endpoints, so that a takeover loses no RST.
     pub fn end_matching(&mut self, ends: impl Fn(&Forwarded, &[Pool]) -> bool) {
-        let keeps_entries = self.table.lets_clients_wait(self.base.shared.revision);
-        let change = if keeps_entries { ForwardChange::Closed } else { ForwardChange::Ended };
-
         for id in 0..self.table.all().len() as u32 {
-            let Some(connection) = self.table.get(id).filter(|entry| ends(entry, self.pools))
-            else {
-                continue;
-            };
-            if keeps_entries {
+            if self.table.get(id).is_some_and(|entry| ends(entry, self.pools)) {
                 self.table.account_mut(id).sum.why = Why::Ordered;
-            } else if !connection.closed {
-                let sum = &mut self.table.account_mut(id).sum;
-                sum.why = sum.why.or(Why::Ordered);
+                self.apply(id, ForwardChange::Closed);
             }
-            self.apply(id, change);
         }
     }
 }

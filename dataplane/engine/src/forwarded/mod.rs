@@ -45,7 +45,6 @@ use crate::retired::Files;
 use crate::seq::SeqNumber;
 use crate::service::relay::Why;
 use crate::settings::{ProxyHeader, Settings};
-use crate::shard::Correction;
 use crate::snapshot::{Reader, SnapshotError, Writer};
 use crate::time::Instant;
 use crate::wire::proxy;
@@ -192,16 +191,9 @@ impl Forwarded {
     }
 
     /// Returns the rules of the connection's pool as they were when its client arrived.
-    pub(crate) fn retry_rules(
-        &self,
-        config: &Settings,
-        files: &Files,
-        revision: u8,
-    ) -> Option<RetryRules> {
+    pub(crate) fn retry_rules(&self, config: &Settings, files: &Files) -> Option<RetryRules> {
         let current = config.pools.get(usize::from(self.pool))?;
-        let kept = files
-            .kept_pool(self.service, self.pool.into())
-            .filter(|_| Correction::RemovedBackends.is_in(revision));
+        let kept = files.kept_pool(self.service, self.pool.into());
         Some(RetryRules::of(kept.map_or(current, |kept| kept)))
     }
 

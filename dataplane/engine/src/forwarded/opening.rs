@@ -35,7 +35,6 @@ impl ForwardContext<'_> {
             let refusal = self.table.refusal(
                 self.base.config,
                 self.base.files,
-                self.base.shared,
                 self.base.usage,
                 service,
                 client,

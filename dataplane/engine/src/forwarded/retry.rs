@@ -14,15 +14,14 @@ impl ForwardContext<'_> {
     /// connection, and the error is the change that describes the reason.
     pub(super) fn retry(&mut self, id: u32, change: ForwardChange) -> Result<(), ForwardChange> {
         let old = *self.table.get(id).filter(|entry| !entry.closed).ok_or(change)?;
-        let revision = self.base.shared.revision;
-        let rules = old.retry_rules(self.base.config, self.base.files, revision).ok_or(change)?;
+        let rules = old.retry_rules(self.base.config, self.base.files).ok_or(change)?;
 
         if change == ForwardChange::PortInUse {
             self.retry_from_other_port(id, &old).ok_or(change)
-        } else if self.table.lets_clients_wait(revision) && !old.direct {
-            self.retry_or_wait(id, old, change, rules)
+        } else if old.direct {
+            self.retry_direct(id, &old, change, rules).ok_or(change)
         } else {
-            self.retry_at_once(id, &old, change, rules).ok_or(change)
+            self.retry_or_wait(id, old, change, rules)
         }
     }
 
@@ -74,7 +73,7 @@ impl ForwardContext<'_> {
                 let reconnected = self.reconnect(id, &old, change, backend, attempt);
                 reconnected.ok_or(ForwardChange::PortInUse)?;
             }
-            // Earlier releases reject a snapshot in which a connection has tried no backend.
+            // A snapshot is invalid if one of its connections has tried no backend.
             Decision::Pause { .. } => {
                 self.table.update(id, Forwarded { attempt: attempt.begun(), ..old });
             }
@@ -87,9 +86,9 @@ impl ForwardContext<'_> {
         Ok(())
     }
 
-    /// Retries a client that the shard cannot pause or queue. If all backends are full, it stays on
-    /// its current one, where it is still counted.
-    fn retry_at_once(
+    /// Retries a direct client, which the shard cannot pause or queue. If all backends are full, it
+    /// stays on its current one, where it is still counted.
+    fn retry_direct(
         &mut self,
         id: u32,
         old: &Forwarded,

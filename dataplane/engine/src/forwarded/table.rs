@@ -10,10 +10,9 @@ use crate::renumbering::PoolMap;
 use crate::retired::Files;
 use crate::service::relay::Why;
 use crate::settings::Settings;
-use crate::shard::Correction;
 use crate::snapshot::{Reader, SnapshotError, Writer};
 use crate::table::FlowTable;
-use crate::tcp::{Shared, isn};
+use crate::tcp::isn;
 use crate::time::Instant;
 
 #[derive(Debug)]
@@ -27,8 +26,6 @@ pub(crate) struct ForwardTable {
     /// Maps the client-side flow to `2 * id` and the backend-side flow to `2 * id + 1`.
     flows: FlowTable,
     pub queued: QueuedClients,
-    /// See [`Shard::let_forwarded_wait`](crate::shard::Shard::let_forwarded_wait).
-    pub has_tracker: bool,
 }
 
 impl ForwardTable {
@@ -46,7 +43,6 @@ impl ForwardTable {
             capacity,
             flows: FlowTable::with_capacity(2 * capacity, isn::table_secret(&config.isn_key)),
             queued: QueuedClients::default(),
-            has_tracker: false,
         }
     }
 
@@ -54,22 +50,9 @@ impl ForwardTable {
         self.capacity
     }
 
-    /// Returns whether connections may be paused, queued or aborted instead of being removed.
-    pub fn lets_clients_wait(&self, revision: u8) -> bool {
-        self.has_tracker && Correction::SharedAttempts.is_in(revision)
-    }
-
-    /// Returns whether a command has terminated a connection. An earlier release sees it as closed.
+    /// Returns whether a command has terminated a connection.
     pub fn is_aborted(&self, id: u32) -> bool {
         self.get(id).is_some_and(|entry| entry.closed) && self.account(id).sum.why == Why::Ordered
-    }
-
-    /// Discards the state that revision 1 lacks. The connections resume with their last backend.
-    pub fn end_waits(&mut self) {
-        self.queued.clear();
-        for connection in self.connections.iter_mut().flatten() {
-            connection.is_paused = false;
-        }
     }
 
     pub fn memory_bytes(&self) -> usize {
@@ -112,14 +95,12 @@ impl ForwardTable {
         &self,
         config: &Settings,
         files: &Files,
-        shared: &Shared,
         usage: &Usage,
         service: u16,
         client: Addr,
     ) -> Option<Refusal> {
         let free = self.free_entries();
-        let exceeds_share = usage.exceeds_table_share(files, service, 1, free)
-            && shared.has(Correction::SharedTables);
+        let exceeds_share = usage.exceeds_table_share(files, service, 1, free);
 
         usage
             .service_refusal(config, files, service)
@@ -215,7 +196,7 @@ impl ForwardTable {
     /// Updates each connection's service index after a reload. Allocates the table if forwarding was just enabled.
     pub fn reload(&mut self, services: &[Option<u16>], new: &Settings) {
         if self.capacity == 0 {
-            *self = ForwardTable { has_tracker: self.has_tracker, ..ForwardTable::new(new) };
+            *self = ForwardTable::new(new);
         }
         self.queued.clear();
         for connection in self.connections.iter_mut().flatten() {

@@ -66,7 +66,7 @@ impl Forecast<'_> {
     pub fn refusal(&self, service: u16, client: Addr, is_forwarded: bool) -> Option<Refusal> {
         let View { config, files, slots, usage, .. } = self.shard;
         if is_forwarded {
-            self.forwarding.refusal(config, files, self.shared, usage, service, client)
+            self.forwarding.refusal(config, files, usage, service, client)
         } else {
             refusal(config, files, self.shared, slots, usage, service, client)
         }

@@ -8,7 +8,7 @@ use crate::renumbering::PoolMatch;
 use crate::settings::PoolSettings;
 
 /// Returns whether a backend, given by the indices of its pool and itself, has yet to pass its health check.
-pub(crate) type IsUnchecked<'a> = &'a dyn Fn(usize, usize) -> bool;
+pub type IsUnchecked<'a> = &'a dyn Fn(usize, usize) -> bool;
 
 impl Pool {
     /// Inherits the state of `old`, the pool of the same name before a reload.
@@ -31,10 +31,11 @@ impl Pool {
             let (backup, max_connections) = (backend.backup, backend.max_connections);
             *backend = Backend { backup, max_connections, counts, credit: 0, ..*old };
         }
+        self.continue_from(config, old_config, old, matched);
     }
 
     /// Completes [`inherit`](Self::inherit) with the position in the rotation and the operator's commands.
-    pub fn continue_from(
+    fn continue_from(
         &mut self,
         config: &PoolSettings,
         old_config: &PoolSettings,

@@ -1,7 +1,6 @@
 use super::*;
 use crate::addr::Endpoint;
 use crate::settings::SettingsBuilder;
-use crate::shard::REVISION;
 
 const KEY: [u8; 16] = [7; 16];
 
@@ -22,7 +21,7 @@ fn new(config: &PoolSettings) -> Pool {
 fn choices(pool: &mut Pool, config: &PoolSettings, clients: u32, now_us: u64) -> Vec<u16> {
     let client = |number: u32| Addr::from_ipv4_octets(number.to_be_bytes());
     let now = Instant::from_micros(now_us);
-    let chosen = |number| match pool.choose(config, &KEY, client(number), now, REVISION) {
+    let chosen = |number| match pool.choose(config, &KEY, client(number), now) {
         Choice::Backend(backend) => Some(backend),
         Choice::Full | Choice::Unavailable => None,
     };
@@ -133,7 +132,7 @@ fn backend_limit_is_split_across_shards_and_enforced() {
         pool.backend(backend).unwrap().connections = 7;
     }
     let client = Addr::from_ipv4_octets([10, 0, 0, 9]);
-    assert_eq!(pool.choose(&config, &KEY, client, Instant::ZERO, REVISION), Choice::Full);
+    assert_eq!(pool.choose(&config, &KEY, client, Instant::ZERO), Choice::Full);
     assert_eq!(pool.next_after(0, 1), Choice::Full);
     assert_eq!(pool.next_after(0, 2), Choice::Unavailable);
 }
@@ -196,7 +195,6 @@ fn reloaded(old: &Pool, before: &PoolSettings, after: &PoolSettings, unchecked: 
         crate::renumbering::PoolMap::new(std::slice::from_ref(after), std::slice::from_ref(before));
     let (mut pool, matched) = (new(after), map.get(0).unwrap());
     pool.inherit(after, before, old, matched);
-    pool.continue_from(after, before, old, matched);
     pool.withhold_new(Some(matched), |backend| backend == unchecked);
     pool
 }

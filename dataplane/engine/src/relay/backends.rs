@@ -6,7 +6,6 @@ use crate::pool::{BackendCounts, Pool};
 use crate::relay::RelayContext;
 use crate::relay::replay::standby;
 use crate::service::relay::{Mode, Relay, Why};
-use crate::shard::Correction;
 use crate::tcp::tcb::TcbFlags;
 
 /// A command that changes the state of a backend.
@@ -51,7 +50,7 @@ impl RelayContext<'_> {
         if matches!(command.change, ServerChange::Weight(_)) {
             pool.set_disabled(command.server, command.ends);
         }
-        if becomes_available && self.shared.has(Correction::SlowStartWhenAvailable) {
+        if becomes_available {
             pool.start_slowly(command.server, self.now);
         }
         self.wake_first(command.pool.into());

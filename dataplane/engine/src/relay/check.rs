@@ -18,7 +18,6 @@ impl Relays {
     pub fn check(
         &self,
         config: &Settings,
-        revision: u8,
         slots: &Slots,
         pools: &[Pool],
         forwarded: &ForwardTable,
@@ -37,7 +36,7 @@ impl Relays {
 
             // The standby table checks the legs of its mirrors.
             if !self.replays.standbys.mirrors(slots.owner_of(id), id) {
-                self.check_leg(config, revision, slots, id, tcb, relay)?;
+                self.check_leg(config, slots, id, tcb, relay)?;
             }
         }
 
@@ -59,7 +58,6 @@ impl Relays {
     fn check_leg(
         &self,
         config: &Settings,
-        revision: u8,
         slots: &Slots,
         id: u32,
         tcb: &Tcb,
@@ -93,7 +91,7 @@ impl Relays {
             return Ok(());
         }
 
-        let limit = sizing::min_send_limit(&config.services[usize::from(tcb.service)], revision);
+        let limit = sizing::min_send_limit(&config.services[usize::from(tcb.service)]);
         let is_full = other_tcb.send.len() + BLOCK_BYTES as u64 > limit;
         let withholds_fin = tcb.recv.is_empty() && tcb.has(TcbFlags::INPUT_ENDED);
         let withholds_data = !tcb.recv.is_empty() && !is_full;

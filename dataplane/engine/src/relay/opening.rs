@@ -12,7 +12,6 @@ use crate::relay::replay::{self, standby};
 use crate::relay::{Applicant, ProxyStatus, RelayContext, ReplayCause};
 use crate::service::relay::{Phase, Relay, Side, Why};
 use crate::settings::{PoolSettings, ProxyHeader, ServiceKind, ServiceSettings, Settings};
-use crate::shard::Correction;
 use crate::sticky::Holder;
 use crate::tcp::tcb::{Tcb, TcbFlags};
 use crate::tcp::timers::NEVER;
@@ -92,9 +91,7 @@ impl RelayContext<'_> {
         let Some((tcb, relay)) = self.slots.leg(client) else { return };
 
         let elapsed_us = self.now.since_us(first_attempt_at(tcb, relay));
-        if self.shared.has(Correction::SharedAttempts)
-            && relay.attempt.repeats_after_timeout(rules, elapsed_us)
-        {
+        if relay.attempt.repeats_after_timeout(rules, elapsed_us) {
             relay.phase = Phase::Pausing;
             relay.timer_fired = true;
         }
@@ -110,10 +107,7 @@ impl RelayContext<'_> {
         if tcb.state == State::Closed && tcb.recv.is_empty() {
             return None;
         }
-        if has_given_up(tcb, relay, rules.queue_us)
-            && !is_failing_over
-            && self.shared.has(Correction::AbandonedAttempts)
-        {
+        if has_given_up(tcb, relay, rules.queue_us) && !is_failing_over {
             self.leave_queue(client);
             self.reject(client, Why::ClientClosed);
             return None;

@@ -14,7 +14,6 @@ use super::opening::age_ms;
 use crate::connections::{End, NONE, Slots, end};
 use crate::relay::RelayContext;
 use crate::service::relay::{Phase, Side, Why};
-use crate::shard::Correction;
 use crate::sticky::Holder;
 use crate::tcp::tcb::{Tcb, TcbFlags};
 use crate::tcp::{State, context, sizing};
@@ -95,7 +94,7 @@ impl RelayContext<'_> {
         let mut context = context!(self);
         context.charge_to(source);
         // A closed source is about to be removed, so its data must be moved regardless of the limit.
-        let min_limit = sizing::min_send_limit(context.service(target), context.shared.revision);
+        let min_limit = sizing::min_send_limit(context.service(target));
         let takes_all = is_closed || target.send.len() + source.recv.len() as u64 <= min_limit;
         let limit = if takes_all { u64::MAX } else { sizing::send_limit(target, &context) };
         let space = limit.saturating_sub(target.send.len());
@@ -202,7 +201,7 @@ impl RelayContext<'_> {
     #[inline(always)]
     fn delivers_before_reset(&self, id: u32, end: Option<End>) -> bool {
         matches!(end, Some(End::Reset | End::TimedOut))
-            || self.slots.has(id, TcbFlags::IDLE) && self.shared.has(Correction::RelayIdleTimeout)
+            || self.slots.has(id, TcbFlags::IDLE)
             || self.shared.tls.has_client_fault(id)
     }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::Relays;
 use crate::connections::{Slot, Slots};
-use crate::pool::{IsUnchecked, Pool, is_removed};
+use crate::pool::{IsUnchecked, Pool};
 use crate::relay::RelayContext;
 use crate::relay::replay::standby;
 use crate::renumbering::PoolMap;
@@ -46,7 +46,7 @@ impl RelayContext<'_> {
         old_config: &Settings,
         old_to_new: &PoolMap,
         removed: Vec<Vec<BackendConfig>>,
-        is_unchecked: Option<IsUnchecked<'_>>,
+        is_unchecked: IsUnchecked<'_>,
     ) {
         let marks = standby::marks_before_reload(self, old_config);
         let new_config = self.config;
@@ -66,22 +66,8 @@ impl RelayContext<'_> {
         standby::reload_standbys(self, &marks);
     }
 
-    /// Discards the removed backends, which revision 1 lacks. Their connections continue.
-    pub fn forget_removed_backends(&mut self) {
-        for pool in self.pools.iter_mut() {
-            pool.set_removed(Vec::new());
-        }
-
-        // An earlier release would make a client without `redispatch` wait for that backend.
-        for slot in self.slots.iter_mut() {
-            if let ServiceState::Relay(relay) = &mut slot.service {
-                relay.backend.take_if(|backend| is_removed(*backend));
-            }
-        }
-    }
-
     /// Creates the pools of the new configuration. Each inherits the state of its predecessor.
-    fn replace_pools(&mut self, old_config: &Settings, is_unchecked: Option<IsUnchecked<'_>>) {
+    fn replace_pools(&mut self, old_config: &Settings, is_unchecked: IsUnchecked<'_>) {
         let new_config = self.config;
         let new_pools = Pool::all_of(new_config, self.index);
         let old_pools = std::mem::replace(self.pools, new_pools);
@@ -93,13 +79,8 @@ impl RelayContext<'_> {
                 let old_settings = &old_config.pools[matched.index];
                 let old_pool = &old_pools[matched.index];
                 pool.inherit(config, old_settings, old_pool, matched);
-                if is_unchecked.is_some() {
-                    pool.continue_from(config, old_settings, old_pool, matched);
-                }
             }
-            if let Some(is_unchecked) = is_unchecked {
-                pool.withhold_new(matched, |backend| is_unchecked(index, backend));
-            }
+            pool.withhold_new(matched, |backend| is_unchecked(index, backend));
         }
     }
 

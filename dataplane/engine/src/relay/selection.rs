@@ -6,7 +6,6 @@ use crate::pool::{Choice, Pool, Selection};
 use crate::relay::RelayContext;
 use crate::relay::replay::standby;
 use crate::settings::Settings;
-use crate::shard::Correction;
 use crate::sticky::{Affinity, Holder};
 use crate::time::Instant;
 
@@ -32,12 +31,11 @@ impl Applicant {
         selection: Selection,
         config: &Settings,
         now: Instant,
-        revision: u8,
     ) -> Choice {
         match selection {
             Selection::NewRound if self.is_stateful => backends.choose_active(),
             Selection::NewRound => backends.stay_with(self.last_backend).unwrap_or_else(|| {
-                backends.choose(&config.pools[self.pool], &config.isn_key, self.addr, now, revision)
+                backends.choose(&config.pools[self.pool], &config.isn_key, self.addr, now)
             }),
             // Both backends have been tried at once, and they must keep their roles.
             Selection::NextInRound(..) if self.is_stateful => Choice::Unavailable,
@@ -70,9 +68,8 @@ impl RelayContext<'_> {
 
         let config = self.config;
         let now = self.now;
-        let revision = self.shared.revision;
         self.select_backend(client.pool, client.priority, |backends| {
-            client.choose(backends, selection, config, now, revision)
+            client.choose(backends, selection, config, now)
         })
     }
 
@@ -80,12 +77,11 @@ impl RelayContext<'_> {
     fn select_sticky(&mut self, client: &Applicant, entry: u32, selection: Selection) -> Choice {
         let config = self.config;
         let now = self.now;
-        let revision = self.shared.revision;
         let choose = |backends: &mut Pool, assigned: Option<Affinity>| {
             assigned
                 .filter(|assigned| client.prefers(assigned.backend, backends, selection))
                 .and_then(|assigned| backends.stick_to(assigned, now))
-                .unwrap_or_else(|| client.choose(backends, selection, config, now, revision))
+                .unwrap_or_else(|| client.choose(backends, selection, config, now))
         };
 
         self.charge_selection(client.pool);
@@ -114,10 +110,7 @@ impl RelayContext<'_> {
                 return Some((backend, opened));
             }
             let must_stay = standby::is_stateful(self, pool) || self.config.pools[pool].is_sticky();
-            if skipped == MAX_SUBSTITUTES
-                || !self.shared.has(Correction::SubstituteBackends)
-                || must_stay
-            {
+            if skipped == MAX_SUBSTITUTES || must_stay {
                 return None;
             }
 

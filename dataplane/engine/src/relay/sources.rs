@@ -4,7 +4,6 @@
 use crate::addr::Addr;
 use crate::relay::RelayContext;
 use crate::service::relay::Why;
-use crate::shard::Correction;
 use crate::tcp::tcb::TcbFlags;
 
 impl RelayContext<'_> {
@@ -66,16 +65,5 @@ impl RelayContext<'_> {
             tcb.set_to(TcbFlags::FROM_PROXY, is_from_proxy);
         }
         self.count_source(self.counted_source(id), true);
-    }
-
-    /// Applies the shard's revision to the open connections.
-    pub fn reassign_sources(&mut self) {
-        let counts_clients = self.shared.has(Correction::ProxiedSources);
-        for id in 0..self.slots.all().len() as u32 {
-            let is_from_proxy = counts_clients && self.clients.proxied(id).is_some();
-            if is_from_proxy || !counts_clients && self.slots.has(id, TcbFlags::FROM_PROXY) {
-                self.assign_source(id, is_from_proxy);
-            }
-        }
     }
 }

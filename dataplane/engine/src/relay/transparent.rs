@@ -3,7 +3,6 @@
 
 use crate::addr::Addr;
 use crate::relay::RelayContext;
-use crate::shard::Correction;
 use crate::tcp::tcb::TcbFlags;
 
 impl RelayContext<'_> {
@@ -19,9 +18,7 @@ impl RelayContext<'_> {
     /// if the client is the backend itself, or a node's machine, which sends the health checks.
     #[inline(never)]
     pub(super) fn may_connect_as(&mut self, client: Addr, backend: Addr) -> bool {
-        self.shared.has(Correction::TransparentPools)
-            && client != backend
-            && !self.group.is_node_address(&mut self.shared.digest, client)
+        client != backend && !self.group.is_node_address(&mut self.shared.digest, client)
     }
 
     /// Records a transparent backend leg that has timed out, which suggests a missing return route.

@@ -27,6 +27,13 @@ impl AccessIndex {
 }
 
 impl Settings {
+    /// Returns the address whose limits apply to a new connection from `remote`. Returns `None` for a proxy, whose
+    /// header will name the client.
+    #[inline]
+    pub(crate) fn source_at_syn(&self, service: u16, remote: Addr) -> Option<Addr> {
+        (!self.is_proxy(service.into(), remote)).then_some(remote)
+    }
+
     /// Returns whether `addr` may open a connection, either as a client or as a proxy.
     #[inline]
     pub(crate) fn accepts(&self, service: usize, addr: Addr) -> bool {

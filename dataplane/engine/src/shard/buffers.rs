@@ -49,22 +49,6 @@ impl Shard {
         Some(sizing::receive_quota(source, target, &context!(self)))
     }
 
-    /// Returns all relays to the sizes of revision 1.
-    pub(super) fn end_automatic_sizing(&mut self) {
-        for id in 0..self.slots.all().len() as u32 {
-            let Some((leg, _)) = self.slots.leg(id) else { continue };
-            if std::mem::replace(&mut leg.sizing, WindowSizing::OFF) != WindowSizing::OFF {
-                let service = &self.config.services[usize::from(leg.service)];
-                leg.rcv_limit = leg.rcv_limit.min(service.recv_buffer_bytes);
-            }
-
-            // Older releases reject a snapshot with data that fits into a send queue but is not about to move.
-            if !leg.recv.is_empty() {
-                self.scheduler.push(id, leg);
-            }
-        }
-    }
-
     pub(super) fn save_windows(&self, out: &mut Writer<'_>) {
         for (id, leg) in self.slots.live().filter(|(_, leg)| leg.sizing != WindowSizing::OFF) {
             out.u32(id);

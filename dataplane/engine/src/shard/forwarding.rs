@@ -5,7 +5,7 @@ mod lookup;
 mod view;
 
 pub use account::ForwardedInfo;
-pub use view::{FollowUp, ForwardedView};
+pub use view::ForwardedView;
 
 use super::{ServerOrder, Shard};
 use crate::addr::Addr;

@@ -11,7 +11,7 @@ pub const LOSS_RECOVERY_US: u64 = 3_000_000;
 
 impl Shard {
     /// Records that the node has just dropped frames, which extends the connect timeouts of relays.
-    /// Replicated like a step, but sends no packets. Requires revision 2.
+    /// Replicated like a step, but sends no packets.
     pub fn record_frame_loss(&mut self, now: Instant) {
         self.now = self.now.max(now);
         self.shared.frame_loss_at = Some(self.now);

@@ -31,7 +31,6 @@ pub struct Remembered {
     config: Arc<Settings>,
     files: Files,
     now: Instant,
-    revision: u8,
     awaits_settings: bool,
     pools: Vec<Pool>,
     forwarding: ForwardTable,
@@ -111,7 +110,6 @@ impl Remembered {
             config: shard.config,
             files,
             now: shard.now,
-            revision: shard.shared.revision,
             awaits_settings: shard.awaits_settings,
             pools: shard.pools,
             forwarding: shard.forwarding,
@@ -150,7 +148,6 @@ impl Remembered {
             spent_cookies: self.spent_cookies,
             ..Shard::with_settings(self.index, self.config, content)
         };
-        shard.shared.set_revision(self.revision);
         shard.group.sticky = self.sticky;
         common.apply_to(&mut shard);
 

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use super::removed::UsedBackends;
-use super::{Correction, Shard, Slot};
+use super::{Shard, Slot};
 use crate::connections::{ServiceUse, connections};
 use crate::content::Content;
 use crate::egress::Egress;
@@ -68,37 +68,12 @@ impl Shard {
     ///
     /// # Errors
     /// Fails without changing anything if [`Settings::may_become`] rejects the configuration.
-    pub fn apply_checked_settings<E: Egress>(
-        &mut self,
-        now: Instant,
-        (config, content): (&Settings, &Arc<Content>),
-        is_unchecked: impl Fn(usize, usize) -> bool,
-        egress: &mut E,
-    ) -> Result<(), ReloadError> {
-        self.switch_settings(now, config, content, Some(&is_unchecked), egress)
-    }
-
-    /// Like [`apply_checked_settings`](Self::apply_checked_settings), but a change to the pools restarts their rotation,
-    /// a new weight replaces any that an operator has set, and all new backends start as up.
-    ///
-    /// # Errors
-    /// Fails without changing anything if [`Settings::may_become`] rejects the configuration.
     pub fn apply_settings<E: Egress>(
         &mut self,
         now: Instant,
         config: &Settings,
         content: &Arc<Content>,
-        egress: &mut E,
-    ) -> Result<(), ReloadError> {
-        self.switch_settings(now, config, content, None, egress)
-    }
-
-    fn switch_settings<E: Egress>(
-        &mut self,
-        now: Instant,
-        config: &Settings,
-        content: &Arc<Content>,
-        is_unchecked: Option<IsUnchecked<'_>>,
+        is_unchecked: IsUnchecked<'_>,
         egress: &mut E,
     ) -> Result<(), ReloadError> {
         if !std::mem::take(&mut self.awaits_settings) {
@@ -133,9 +108,7 @@ impl Shard {
         }
 
         self.reload_pools(&old, &used, is_unchecked);
-        if self.shared.has(Correction::RemovedBackends) {
-            self.revive_pools(&retired_pools, is_unchecked);
-        }
+        self.revive_pools(&retired_pools, is_unchecked);
 
         self.shared.tls.relist(|id| Some(self.slots.tcb(id)?.service));
         for id in 0..self.slots.all().len() as u32 {
@@ -157,8 +130,7 @@ impl Shard {
             if let Some(needs) = all.get_mut(usize::from(connection.service)) {
                 needs.has_forwarded = true;
                 let has_pool = usize::from(connection.pool) < self.pools.len();
-                if connection.half_open && has_pool && self.shared.has(Correction::RemovedBackends)
-                {
+                if connection.half_open && has_pool {
                     needs.pools.insert(connection.pool);
                 }
             }
@@ -171,7 +143,7 @@ impl Shard {
         &mut self,
         old: &Settings,
         used: &UsedBackends,
-        is_unchecked: Option<IsUnchecked<'_>>,
+        is_unchecked: IsUnchecked<'_>,
     ) {
         let mut old_to_new = PoolMap::new(&old.pools, &self.config.pools);
         let removed = old_to_new.match_removed(&old.pools, &self.pools, &self.config.pools, used);

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Correction, Shard};
+use super::Shard;
 use crate::forwarded::REMOVED;
 use crate::pool::{IsUnchecked, is_removed};
 use crate::service::relay::Side;
@@ -59,10 +59,6 @@ impl Shard {
     /// Returns the backends that a reload must not forget.
     pub(super) fn used_backends(&self) -> UsedBackends {
         let mut used = UsedBackends::new();
-        if !self.shared.has(Correction::RemovedBackends) {
-            return used;
-        }
-
         for (id, tcb) in self.slots.live() {
             let Some(relay) = self.slots.relay(id) else { continue };
             let backend = match relay.side {
@@ -107,11 +103,11 @@ impl Shard {
     pub(super) fn revive_pools(
         &mut self,
         retired: &BTreeSet<String>,
-        is_unchecked: Option<IsUnchecked<'_>>,
+        is_unchecked: IsUnchecked<'_>,
     ) {
         for (index, config) in self.files.configured_pools(&self.config).iter().enumerate() {
             if retired.contains(&config.name) {
-                let is_down = |backend| is_unchecked.is_some_and(|test| test(index, backend));
+                let is_down = |backend| is_unchecked(index, backend);
                 self.pools[index].revive(config, is_down);
             }
         }

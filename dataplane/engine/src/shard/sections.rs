@@ -1,15 +1,14 @@
 //! Tagged sections at the end of a snapshot, which extend the format without a new version.
 //!
 //! A section is a 16-bit tag and a length-prefixed body. A reader skips sections with unknown tags, and uses defaults
-//! for missing ones. A section that affects which packets a shard sends therefore needs a new revision. Empty
-//! sections are omitted, because releases up to 0.3.0 reject all sections.
+//! for missing ones. Empty sections are omitted.
 //!
 //! For a rollback, the last release must accept a snapshot without its sections, and keep its open connections. State
 //! for which that is impossible needs a new snapshot version.
 
 use std::sync::Arc;
 
-use super::{Correction, Shard};
+use super::Shard;
 use crate::connections::{connections, save_deferred};
 use crate::group::{restore_writers, save_writers};
 use crate::pool::{restore_removed, save_removed};
@@ -34,8 +33,8 @@ const DRAINING: u16 = 4;
 const SPENT_COOKIES: u16 = 5;
 /// The section that holds cached HTTP request lengths.
 const CACHES: u16 = 9;
-/// The section that holds the [revision](super::revision), unless it is 0.
-const REVISION: u16 = 10;
+/// The section that holds [`CURRENT_GENERATION`].
+const GENERATION: u16 = 10;
 /// The section that lists the connections whose idle timeout has expired.
 const IDLE: u16 = 11;
 /// The section that lists the connections that count toward the client in their PROXY header.
@@ -58,6 +57,9 @@ const SLOW_READERS: u16 = 19;
 const STICKY: u16 = 20;
 /// The section that lists the forwarded connections that are [unproven](super::outdated).
 const UNPROVEN: u16 = 21;
+
+/// Marks a snapshot of release 0.7.0 or later. Given a lower value, 0.7.0 turns features off.
+const CURRENT_GENERATION: u8 = 3;
 
 impl Shard {
     pub(super) fn save_sticky_section(&self, cursor: &mut SaveCursor, out: &mut Writer<'_>) {
@@ -96,15 +98,11 @@ impl Shard {
         save_section(REMOVED_BACKENDS, out, |out| save_removed(&self.pools, out));
         save_section(WINDOWS, out, |out| self.save_windows(out));
         save_section(SLOW_READERS, out, |out| self.scheduler.save_slow_readers(out));
-        if self.shared.has(Correction::AutomaticBuffers) {
-            save_section(FIXED_BUFFERS, out, |out| self.save_fixed_buffers(out));
-        }
+        save_section(FIXED_BUFFERS, out, |out| self.save_fixed_buffers(out));
         if let Some(at) = self.shared.frame_loss_at {
             save_section(FRAME_LOSS, out, |out| out.u64(at.as_micros()));
         }
-        if self.revision() > 0 {
-            save_section(REVISION, out, |out| out.u8(self.revision()));
-        }
+        save_section(GENERATION, out, |out| out.u8(CURRENT_GENERATION));
         for (tag, flag) in [(IDLE, TcbFlags::IDLE), (FROM_PROXY, TcbFlags::FROM_PROXY)] {
             let flagged = self.slots.live().filter(|(_, tcb)| tcb.has(flag));
             save_section(tag, out, |out| flagged.for_each(|(id, _)| out.u32(id)));
@@ -113,7 +111,7 @@ impl Shard {
 
     /// Reads sections up to the end of `input`.
     pub(super) fn restore_sections(&mut self, input: &mut Reader<'_>) -> Result<(), SnapshotError> {
-        self.shared.set_revision(0);
+        let mut generation = 0;
         while input.remaining() > 0 {
             let (tag, body) = (input.u16("section tag")?, input.bytes("section")?);
             match tag {
@@ -127,7 +125,7 @@ impl Shard {
                 DRAINING => self.relays().restore_draining(&mut Reader::new(body))?,
                 SPENT_COOKIES => self.spent_cookies.restore(&mut Reader::new(body))?,
                 CACHES => self.slots.restore_caches(&mut Reader::new(body))?,
-                REVISION => self.shared.set_revision(Reader::new(body).u8("revision")?),
+                GENERATION => generation = Reader::new(body).u8("generation")?,
                 IDLE | FROM_PROXY => self.restore_flags(tag, &mut Reader::new(body))?,
                 PAUSED => self.forwarding.restore_flagged(|entry| entry.is_paused = true, body)?,
                 UNPROVEN => {
@@ -146,6 +144,10 @@ impl Shard {
                 }
                 _ => {}
             }
+        }
+
+        if generation < CURRENT_GENERATION {
+            return Err(SnapshotError::Outdated);
         }
         Ok(())
     }

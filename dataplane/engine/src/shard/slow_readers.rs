@@ -6,7 +6,7 @@
 //!
 //! The waiting readers form a queue, and a step without other work resumes one. The caller sets the pace.
 
-use super::{Correction, Shard};
+use super::Shard;
 use crate::tcp::State;
 use crate::tcp::tcb::{Tcb, TcbFlags};
 use crate::tcp::timers::NEVER;
@@ -44,7 +44,7 @@ impl Shard {
     pub(super) fn queue_slow_reader(&mut self, id: u32) {
         let Some((tcb, _)) = self.slots.leg(id) else { return };
         let can_resume = tcb.snd_wnd >= tcb.mss.into() && tcb.unsent() > 0 && tcb.pipe() == 0;
-        if can_resume && self.shared.has(Correction::SlowReaders) {
+        if can_resume {
             // The client has read data, so the idle timeout starts anew.
             tcb.progress_at = self.now;
             self.scheduler.push_slow_reader(id, tcb);

@@ -1,6 +1,6 @@
 //! The interface through which a worker performs the TLS handshakes of a shard's clients.
 
-use super::{ConnectionId, Correction, Shard};
+use super::{ConnectionId, Shard};
 use crate::egress::Egress;
 use crate::relay::ProxyStatus;
 use crate::time::Instant;
@@ -36,7 +36,6 @@ impl Shard {
     pub(crate) fn has_full_handshake_queue(&self, service: u16) -> bool {
         self.config.services[usize::from(service)].tls.is_some_and(|options| {
             self.shared.tls.queues.len(service, Stage::Queued) >= options.max_handshakes as usize
-                && self.shared.has(Correction::QueuedHandshakes)
         })
     }
 

@@ -5,7 +5,6 @@
 //! only its first segment until the backend has room.
 
 use crate::settings::ServiceKind;
-use crate::shard::Correction;
 use crate::tcp::tcb::{Tcb, TcbFlags};
 use crate::tcp::timers::NEVER;
 use crate::tcp::{Context, State};
@@ -26,7 +25,6 @@ fn may_be_cookie(tcb: &Tcb, cx: &Context<'_>) -> bool {
         && matches!(tcb.state, State::Established | State::FinWait1)
         && matches!(cx.service(tcb).kind, ServiceKind::Relay { .. })
         && cx.now.since_us(tcb.opened_at) < LIFETIME_US
-        && cx.shared.has(Correction::BackendCookies)
 }
 
 /// Returns whether all segments after the first must wait, because the first has timed out.

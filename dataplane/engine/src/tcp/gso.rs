@@ -5,7 +5,6 @@
 //! segments, so SACK and retransmission never deal with a GSO segment. Nothing in this module depends on a node's NIC.
 
 use crate::egress::{Egress, MAX_LONG_BYTES};
-use crate::shard::Correction;
 use crate::tcp::scoreboard::Controls;
 use crate::tcp::tcb::{Tcb, TcbFlags};
 use crate::tcp::{Context, output, transmit};
@@ -54,12 +53,11 @@ fn sendable(tcb: &Tcb, cx: &Context<'_>, quota: u32) -> u16 {
     let segments = quota.min(cx.shared.sent.available(false));
     let windows = output::usable_window(tcb).min(cwnd.saturating_sub(tcb.pipe()));
     // A peer that is not reading delays its ACKs, which inflates the smoothed RTT although the path is unchanged.
-    let is_window_limited =
-        cx.shared.has(Correction::GsoByMinimumRtt) && tcb.snd_wnd <= MAX_LONG_BYTES.into();
+    let is_window_limited = tcb.snd_wnd <= MAX_LONG_BYTES.into();
     let rtt_us = if is_window_limited { tcb.rtt.min_us() } else { tcb.rtt.srtt_us() };
     let burst_bytes = u64::from(cwnd) * MAX_BURST_US / u64::from(rtt_us.max(1));
 
-    let is_busy = cx.shared.senders >= BUSY_SENDERS && cx.shared.has(Correction::BusyGso);
+    let is_busy = cx.shared.senders >= BUSY_SENDERS;
     let min_segments = if is_busy { MIN_BUSY_SEGMENTS } else { MIN_SEGMENTS };
     let max_len = (u64::from(segments) * mss)
         .min(windows.into())

@@ -2,7 +2,6 @@
 
 use crate::service::ServiceState;
 use crate::settings::ServiceKind;
-use crate::shard::Correction;
 use crate::tcp::stream::{Event, dispatch};
 use crate::tcp::tcb::{Tcb, TcbFlags};
 use crate::tcp::validate::{RejectReason, Validation, validate};
@@ -86,7 +85,7 @@ fn syn_sent(
 #[cold]
 fn hasten_syn(tcb: &mut Tcb, cx: &Context<'_>) {
     const DELAY_US: u64 = 2_000;
-    if tcb.rtt.backoff() == 0 && cx.shared.has(Correction::ReusedPorts) {
+    if tcb.rtt.backoff() == 0 {
         tcb.deadlines.retransmit = tcb.deadlines.retransmit.min(cx.now.plus_us(DELAY_US));
     }
 }

@@ -5,7 +5,6 @@
 //! its silence exceeds a limit, until some memory is free again. Each connection's own timer decides that, as in
 //! Linux's `tcp_out_of_resources`, so no search for the longest silence is needed.
 
-use crate::shard::Correction;
 use crate::tcp::Context;
 use crate::tcp::tcb::Tcb;
 use crate::tcp::timers::NEVER;
@@ -18,16 +17,16 @@ const REPLY_US: u64 = 2_000_000;
 
 /// Returns whether a retransmission timeout has passed, or a window probe was lost, without an ACK since.
 #[inline(always)]
-pub(crate) fn is_silent(tcb: &Tcb, cx: &Context<'_>) -> bool {
+pub(crate) fn is_silent(tcb: &Tcb) -> bool {
     let has_timed_out = || if tcb.snd_wnd == 0 { tcb.unanswered > 1 } else { tcb.sent.count > 0 };
-    tcb.rtt.backoff() > 0 && has_timed_out() && cx.shared.has(Correction::SilentReceivers)
+    tcb.rtt.backoff() > 0 && has_timed_out()
 }
 
 /// Returns whether the peer may have vanished since it advertised its open window.
 pub(crate) fn is_unconfirmed(tcb: &Tcb, cx: &Context<'_>) -> bool {
     let is_quiet =
         tcb.snd_wnd > 0 && cx.now.since_us(tcb.active_at) > tcb.rtt.rto_us(&cx.config.tcp);
-    is_silent(tcb, cx) || is_quiet && cx.shared.has(Correction::SilentReceivers)
+    is_silent(tcb) || is_quiet
 }
 
 /// Called after a timeout. Schedules the check of [`must_yield`] for when the reply is overdue.
@@ -44,7 +43,7 @@ pub(crate) fn must_yield(tcb: &Tcb, cx: &Context<'_>) -> bool {
 
 /// Returns when the reply to the last retransmission is overdue, if the connection is then to be reset.
 fn yields_at(tcb: &Tcb, cx: &Context<'_>) -> Option<Instant> {
-    if !is_silent(tcb, cx) || !tcb.state.is_synchronized() || tcb.deadlines.retransmit == NEVER {
+    if !is_silent(tcb) || !tcb.state.is_synchronized() || tcb.deadlines.retransmit == NEVER {
         return None;
     }
     let (free, limit) = cx.shared.buffers.blocks.free_and_limit(tcb.service.into());

@@ -19,14 +19,12 @@
 
 use crate::buffer::BLOCK_BYTES;
 use crate::settings::{ServiceKind, ServiceSettings};
-use crate::shard::Correction;
 use crate::snapshot::{Reader, Snapshot, SnapshotError, Writer};
 use crate::tcp::stream::Stream;
 use crate::tcp::tcb::{Tcb, TcbFlags};
 use crate::tcp::{Context, silence};
 
-/// The window scale of a leg whose window is sized automatically. A SYN cookie keeps the service's own scale, because
-/// it does not record the revision.
+/// The window scale of a leg whose window is sized automatically. A SYN cookie keeps the service's own scale.
 const WINDOW_SCALE: u8 = 7;
 const MAX_BYTES: u32 = 0xffff << WINDOW_SCALE;
 /// A buffer grows beyond the service's size only as far as its round trip needs at this rate, about 4 Gbit/s.
@@ -65,7 +63,9 @@ impl WindowSizing {
 /// Prepares a new connection that has not sent its SYN yet.
 #[inline]
 pub(crate) fn begin(tcb: &mut Tcb, cx: &Context<'_>) {
-    if !matches!(cx.service(tcb).kind, ServiceKind::Relay { .. }) || !sizes_window(tcb, cx) {
+    if !matches!(cx.service(tcb).kind, ServiceKind::Relay { .. })
+        || !cx.service(tcb).has_automatic_recv_buffer()
+    {
         return;
     }
     if tcb.rcv_scale > 0 {
@@ -80,7 +80,7 @@ pub(crate) fn begin(tcb: &mut Tcb, cx: &Context<'_>) {
 #[inline]
 pub(crate) fn send_limit(target: &Tcb, cx: &Context<'_>) -> u64 {
     let needed = needed_queue(target, cx);
-    if sizes_send_queue(cx.service(target), cx.shared.revision) && !silence::is_silent(target, cx) {
+    if cx.service(target).has_automatic_send_buffer() && !silence::is_silent(target) {
         needed.max(spare(target, cx))
     } else {
         needed
@@ -100,14 +100,14 @@ fn spare(target: &Tcb, cx: &Context<'_>) -> u64 {
 #[inline]
 fn needed_queue(target: &Tcb, cx: &Context<'_>) -> u64 {
     let service = cx.service(target);
-    if !sizes_send_queue(service, cx.shared.revision) {
+    if !service.has_automatic_send_buffer() {
         return service.send_buffer_bytes.into();
     }
 
     // SACKed and lost data stays queued, but does not count against the congestion window.
     let cwnd = target.congestion.cwnd;
     let outside_pipe = target.flight().saturating_sub(target.pipe());
-    let sendable = cwnd.saturating_add(cwnd / 2 + outside_pipe).min(open_window(target, cx));
+    let sendable = cwnd.saturating_add(cwnd / 2 + outside_pipe).min(open_window(target));
 
     let allowed = sendable.min(ceiling(target, service.send_buffer_bytes, cx));
     u64::from(allowed) + u64::from(MIN_SEND_BYTES.max(BLOCK_BYTES as u32 + u32::from(target.mss)))
@@ -115,18 +115,14 @@ fn needed_queue(target: &Tcb, cx: &Context<'_>) -> u64 {
 
 /// Returns the receiver's window, or 0 if it is silent or waits in the queue of slow readers.
 #[inline]
-fn open_window(target: &Tcb, cx: &Context<'_>) -> u32 {
-    if target.has(TcbFlags::SLOW_READER) || silence::is_silent(target, cx) {
-        0
-    } else {
-        target.snd_wnd
-    }
+fn open_window(target: &Tcb) -> u32 {
+    if target.has(TcbFlags::SLOW_READER) || silence::is_silent(target) { 0 } else { target.snd_wnd }
 }
 
 /// Returns a lower bound of [`send_limit`], which depends on neither the connection nor the free memory.
 #[inline]
-pub(crate) fn min_send_limit(service: &ServiceSettings, revision: u8) -> u64 {
-    let is_automatic = sizes_send_queue(service, revision);
+pub(crate) fn min_send_limit(service: &ServiceSettings) -> u64 {
+    let is_automatic = service.has_automatic_send_buffer();
     if is_automatic { MIN_SEND_BYTES } else { service.send_buffer_bytes }.into()
 }
 
@@ -145,7 +141,7 @@ pub(crate) fn on_relayed(
     len: usize,
     room: impl FnOnce(&Context<'_>) -> u64,
 ) {
-    if !sizes_window(source, cx) {
+    if !cx.service(source).has_automatic_recv_buffer() {
         return Stream::new(source, cx.reborrow()).on_consumed(len);
     }
     Stream::new(source, cx.reborrow()).end_urgent_mode();
@@ -256,14 +252,12 @@ fn fair_share(leg: &Tcb, cx: &Context<'_>) -> u32 {
 /// The last sixteenth is kept for data that fits the receiver's window. Otherwise, the clients that a busy backend is
 /// not reading would block those that it is waiting for.
 pub(crate) fn receive_quota(source: &Tcb, target: Option<&Tcb>, cx: &Context<'_>) -> usize {
-    if !sizes_window(source, cx) {
+    if !cx.service(source).has_automatic_recv_buffer() {
         return usize::MAX;
     }
 
     let deliverable = match target {
-        Some(target) => {
-            u64::from(open_window(target, cx)).saturating_sub(target.queue_len()) as usize
-        }
+        Some(target) => u64::from(open_window(target)).saturating_sub(target.queue_len()) as usize,
         // A short request should not need a retransmission.
         None => BLOCK_BYTES,
     };
@@ -277,16 +271,6 @@ pub(crate) fn receive_quota(source: &Tcb, target: Option<&Tcb>, cx: &Context<'_>
         Some(target) => quota.min(BLOCK_BYTES.saturating_sub(target.queue_len() as usize)),
         None => quota,
     }
-}
-
-#[inline]
-fn sizes_window(leg: &Tcb, cx: &Context<'_>) -> bool {
-    cx.shared.has(Correction::AutomaticBuffers) && cx.service(leg).has_automatic_recv_buffer()
-}
-
-#[inline]
-fn sizes_send_queue(service: &ServiceSettings, revision: u8) -> bool {
-    Correction::AutomaticBuffers.is_in(revision) && service.has_automatic_send_buffer()
 }
 
 impl Snapshot for WindowSizing {

@@ -4,7 +4,7 @@
 use crate::buffer::Chain;
 use crate::service::ServiceState;
 use crate::settings::{ServiceKind, Settings, TcpConfig};
-use crate::shard::{Correction, LOSS_RECOVERY_US, MAX_EXCUSED_US};
+use crate::shard::{LOSS_RECOVERY_US, MAX_EXCUSED_US};
 use crate::snapshot::{Reader, Snapshot, SnapshotError, Writer};
 use crate::tcp::stream::{Event, dispatch};
 use crate::tcp::tcb::{Tcb, TcbFlags};
@@ -155,7 +155,7 @@ fn fire_service_timer(tcb: &mut Tcb, service: &mut ServiceState, cx: &mut Contex
 #[cold]
 fn time_out_handshake(tcb: &mut Tcb, cx: &mut Context<'_>) {
     match cx.shared.tls.handshake(tcb.slot) {
-        Some(handshake) if handshake.is_ready && cx.shared.has(Correction::QueuedHandshakes) => {
+        Some(handshake) if handshake.is_ready => {
             tcb.deadlines.service = cx.now.plus_us(handshake.options.handshake_us);
         }
         _ => tls::fail(tcb, cx, TlsFailure::Timeout),
@@ -337,7 +337,7 @@ fn keep_alive(tcb: &mut Tcb, cx: &mut Context<'_>) {
     // The timer is late after a stall or a wait in a queue. Catching up would leave the peer no
     // time to reply.
     let late_us = cx.now.since_us(tcb.deadlines.liveness);
-    if late_us > keepalive.interval_us / 2 && cx.shared.has(Correction::SpacedKeepalives) {
+    if late_us > keepalive.interval_us / 2 {
         tcb.active_at = tcb.active_at.plus_us(late_us).min(cx.now);
     }
 
@@ -354,8 +354,7 @@ fn close_idle(tcb: &mut Tcb, cx: &mut Context<'_>, idle_us: u64, timeout_us: u64
     let is_delivering = matches!(cx.service(tcb).kind, ServiceKind::Relay { .. })
         && tcb.has(TcbFlags::ACTIVE)
         && !tcb.send.is_empty();
-    if is_delivering && idle_us < DELIVERY_TIMEOUT_US && cx.shared.has(Correction::RelayIdleTimeout)
-    {
+    if is_delivering && idle_us < DELIVERY_TIMEOUT_US {
         tcb.deadlines.liveness = cx.now.plus_us(timeout_us);
         return;
     }

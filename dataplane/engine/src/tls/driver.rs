@@ -6,7 +6,6 @@ use crate::retired::Files;
 use crate::service::ByteStream;
 use crate::service::relay::Why;
 use crate::settings::{CommitRule, Settings, TlsSettings};
-use crate::shard::Correction;
 use crate::tcp::stream::{Event, Stream, dispatch};
 use crate::tcp::tcb::TcbFlags;
 use crate::tcp::timers::NEVER;
@@ -97,15 +96,11 @@ impl Handshakes<'_> {
     /// Resets the handshakes that must [give way](super::queues) to a new one.
     fn enforce_limit(&mut self, service: u16, options: TlsSettings) {
         let (queues, max) = (&self.shared.tls.queues, options.max_handshakes);
-        let victims = if self.shared.has(Correction::QueuedHandshakes) {
-            let stepped = queues.excess(service, Stage::Stepped, max);
-            [
-                queues.excess(service, Stage::Idle, max),
-                stepped.filter(|&id| self.is_unresponsive(id)),
-            ]
-        } else {
-            [queues.excess_of_all(service, max), None]
-        };
+        let stepped = queues.excess(service, Stage::Stepped, max);
+        let victims = [
+            queues.excess(service, Stage::Idle, max),
+            stepped.filter(|&id| self.is_unresponsive(id)),
+        ];
 
         for id in victims.into_iter().flatten() {
             self.usage.evictions[usize::from(service)].tls_overload += 1;
@@ -130,7 +125,6 @@ impl Handshakes<'_> {
             Stage::of(handshake) == Stage::Queued
                 && tcb.has(TcbFlags::FIN_RECEIVED | TcbFlags::RESET_HELD)
                 && handshake.began_at.is_some_and(|at| self.now.since_us(at) >= GIVING_UP_US)
-                && self.shared.has(Correction::QueuedHandshakes)
         })
     }
 
@@ -171,9 +165,7 @@ impl Handshakes<'_> {
             && Stage::of(handshake) == Stage::Queued
         {
             // The time in the queue does not count against the client.
-            if self.shared.has(Correction::QueuedHandshakes) {
-                tcb.deadlines.service = self.now.plus_us(handshake.options.handshake_us);
-            }
+            tcb.deadlines.service = self.now.plus_us(handshake.options.handshake_us);
             self.shared.tls.queues.end_turn(service);
         }
 

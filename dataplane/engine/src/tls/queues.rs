@@ -91,17 +91,6 @@ impl Queues {
         queue.first().filter(|_| queue.len() > max as usize).map(|&(_, id)| id)
     }
 
-    /// Returns the handshake that releases up to 0.6.0 reset if a service has more than `max` in total.
-    pub fn excess_of_all(&self, service: u16, max: u32) -> Option<u32> {
-        let [idle, queued, stepped] = self.begun.get(usize::from(service))?;
-        let oldest = if stepped.len() > max as usize / 2 {
-            stepped.first()
-        } else {
-            idle.first().into_iter().chain(queued.first()).min()
-        };
-        oldest.map(|&(_, id)| id).filter(|_| self.total_of(service) > max as usize)
-    }
-
     #[inline]
     pub fn total_of(&self, service: u16) -> usize {
         self.begun.get(usize::from(service)).map_or(0, |begun| begun.iter().map(Queue::len).sum())

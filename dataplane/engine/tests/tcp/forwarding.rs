@@ -414,7 +414,7 @@ fn port_search_skips_long_range_of_used_ports() {
 
 #[test]
 fn backend_without_a_free_source_port_is_skipped() {
-    for (revision, redispatch, skips) in [(2, true, true), (2, false, false), (1, true, false)] {
+    for redispatch in [true, false] {
         // Each shard has about 250 source ports per backend.
         let mut config = config(2);
         config.shards = 256;
@@ -423,12 +423,11 @@ fn backend_without_a_free_source_port_is_skipped() {
         config.pools[0].retries = Some(0);
         config.pools[0].redispatch = redispatch;
         let mut harness = Harness::new(config);
-        harness.shard.set_revision(Instant::ZERO, revision);
 
         for number in 0..300 {
             harness.syn(number);
         }
-        assert_eq!(harness.usage().0 == 300, skips, "revision {revision}");
+        assert_eq!(harness.usage().0 == 300, redispatch);
     }
 }
 
@@ -438,7 +437,6 @@ fn paused_and_queued_clients_survive_a_snapshot() {
     config.pools[0].backends[1].backup = true;
     config.pools[0].backends[1].max_connections = Some(1);
     let mut harness = Harness::new(config);
-    harness.shard.let_forwarded_wait();
 
     // The first client pauses after both backends, and so fills the backup for the second.
     for number in [0, 0, 1] {
@@ -449,9 +447,6 @@ fn paused_and_queued_clients_survive_a_snapshot() {
     let mut restored = harness.restored();
     assert_eq!(restored.syn(0), None);
     assert_eq!(restored.syn(1).map(|(_, flags, _)| flags), Some(Flags::SYN | Flags::ACK));
-
-    restored.shard.set_revision(Instant::ZERO, 1);
-    assert_eq!(restored.syn(0).map(|(_, flags, _)| flags), Some(Flags::SYN));
 }
 
 #[test]

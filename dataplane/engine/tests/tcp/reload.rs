@@ -134,8 +134,10 @@ impl World {
     fn reload(&mut self, config: &SettingsBuilder, files: &Arc<Content>) {
         let (now, mut out) = (self.now(), Recorder::default());
         let config = config.clone().build().unwrap();
-        self.server.apply_settings(now, &config, files, &mut out).unwrap();
-        self.backup.apply_settings(now, &config, files, &mut CountingEgress::default()).unwrap();
+        self.server.apply_settings(now, &config, files, &|_, _| false, &mut out).unwrap();
+        self.backup
+            .apply_settings(now, &config, files, &|_, _| false, &mut CountingEgress::default())
+            .unwrap();
         self.to_clients.extend(out.packets);
         self.compare();
     }
@@ -315,7 +317,13 @@ fn invalid_reload_is_rejected_without_effect() {
     let before = world.server.digest();
     let mut reload_error = |new: &SettingsBuilder| {
         let (now, new) = (world.now(), new.clone().build().unwrap());
-        let error = world.server.apply_settings(now, &new, &files(NEW), &mut Recorder::default());
+        let error = world.server.apply_settings(
+            now,
+            &new,
+            &files(NEW),
+            &|_, _| false,
+            &mut Recorder::default(),
+        );
         assert_eq!(world.server.digest(), before);
         error.unwrap_err()
     };

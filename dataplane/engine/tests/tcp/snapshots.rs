@@ -13,6 +13,9 @@ use crate::support::{
     DISCARD, DISCARD_INDEX, ECHO, STREAM, STREAM_N, config, content, restore, saved,
 };
 
+/// The tag, length and body of the section that ends a snapshot without relays.
+const LAST_SECTION: [u8; 11] = [10, 0, 1, 0, 0, 0, 0, 0, 0, 0, 3];
+
 fn small() -> SettingsBuilder {
     config().with(|it| {
         it.pool_blocks = 256;
@@ -89,12 +92,21 @@ proptest! {
 }
 
 #[test]
+fn snapshot_from_before_the_last_release_is_rejected() {
+    let bytes = saved(&Peer::established(small(), ECHO).shard);
+    let without_section = bytes.strip_suffix(&LAST_SECTION).expect("the section must be written");
+    let lower_generation = [&bytes[..bytes.len() - 1], &[2]].concat();
+
+    for outdated in [without_section, &lower_generation] {
+        assert_eq!(restore(&small(), outdated).err(), Some(SnapshotError::Outdated));
+    }
+}
+
+#[test]
 fn timer_of_missing_connection_is_rejected() {
-    let mut peer = Peer::established(small(), ECHO);
-    peer.shard.set_revision(peer.shard.now(), 0);
-    let mut bytes = saved(&peer.shard);
-    // A snapshot without sections ends with the timers, each stored as an ID and a tick.
-    let last = bytes.len() - 12;
+    let mut bytes = saved(&Peer::established(small(), ECHO).shard);
+    // Only the last section follows the timers, each of which is stored as an ID and a tick.
+    let last = bytes.len() - LAST_SECTION.len() - 12;
     let id = &mut bytes[last..last + 4];
     assert_eq!(id, 0_u32.to_le_bytes(), "the only timer must belong to the only connection");
     id.copy_from_slice(&7_u32.to_le_bytes());

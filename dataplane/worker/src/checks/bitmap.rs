@@ -13,7 +13,6 @@ fn first_bits(config: &Settings) -> Vec<usize> {
     [0].into_iter().chain(ends).collect()
 }
 
-/// The result is never empty.
 pub(crate) fn of_unchecked(config: &Settings, findings: &Findings) -> Vec<u8> {
     let first_bits = first_bits(config);
     let mut bytes = vec![0; first_bits[config.pools.len()] / 8 + 1];

@@ -10,7 +10,6 @@
 
 use std::sync::Arc;
 
-use engine::shard::Correction;
 use engine::time::Instant;
 
 use crate::checks::{Findings, bitmap};
@@ -117,29 +116,16 @@ impl<N: Nic> Replica<N> {
         self.shards.known = known;
     }
 
-    /// Switches all shards of a primary to the current settings and step revision, and aborts downloads whose files are
-    /// missing. Returns false if some shards must wait for a later iteration. They must not be stepped until this
-    /// succeeds.
+    /// Switches all shards of a primary to the current settings, and aborts downloads whose files are missing. Returns
+    /// false if some shards must wait for a later iteration. They must not be stepped until this succeeds.
     pub(super) fn sync_settings(&mut self, now: Now, io: &mut Io<N>) -> bool {
         let settings = self.settings_to_log();
-        let current = self.shards.slots.iter().map(|slot| slot.shard.revision()).min();
-        let revision = self.directive.log_revision(current.unwrap_or(0));
         let unchecked = match &settings {
-            Some(new) if Correction::UncheckedBackends.is_in(revision) => {
-                bitmap::of_unchecked(&new.config, &new.checks)
-            }
-            _ => Vec::new(),
+            Some(new) => bitmap::of_unchecked(&new.config, &new.checks),
+            None => Vec::new(),
         };
 
         for index in 0..self.shards.slots.len() {
-            // A node of an older release does not get this record, because its state transfer
-            // begins afterward.
-            if self.shards.slots[index].shard.revision() != revision
-                && !self.log_and_step(index, now, Input::StepRevision(revision), io)
-            {
-                return false;
-            }
-
             loop {
                 let shard = &self.shards.slots[index].shard;
                 let Some(service) = shard.services_without_files().next() else { break };

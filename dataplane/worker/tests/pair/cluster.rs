@@ -35,7 +35,6 @@ pub fn log_with(node: usize, workers: u16, epoch: Epoch) -> PeerLog {
         carries_state: false,
         votes: Votes::steady(true),
         forward_secret: false,
-        revision: Some(contract::LOG_REVISION),
     }
 }
 

@@ -321,7 +321,6 @@ impl World {
             content: Manifest::new(""),
             source: None,
             log_version: self.log_version,
-            log_revision: contract::LOG_REVISION,
             link_version: 1,
             snapshot_version: 1,
             workers,

@@ -10,7 +10,6 @@ use engine::settings::{AtLimit, Balance, ServiceSettings};
 use super::{CheckResult, World};
 use crate::host::exchange::RELAY_PORT;
 use crate::host::work::{Job, Work};
-use crate::plan::Fault;
 use crate::time::MS;
 
 /// A node's clock can jump by one second, and it drifts.
@@ -160,10 +159,6 @@ impl World {
             && !self.backends.is_reweighted
     }
 
-    fn has_only_latest_revision(&self) -> bool {
-        !self.plan.faults.iter().any(|timed| matches!(timed.fault, Fault::Install { .. }))
-    }
-
     /// Checks the choice of a backend that certainly had `load` other connections.
     fn check_least(&self, new: &Occupant<'_>, load: usize) -> CheckResult {
         let backends = &self.plan.machines[0].shard.pools[0].backends;
@@ -173,12 +168,8 @@ impl World {
                     || self.served_for(job).any(|it| it.0 == other)
             };
             let most = self.competitors(new.job, new.open_ns.start).filter(may_use).count();
-            let is_worse = |added: usize| {
-                (load + added) * usize::from(config.weight)
-                    > (most + added) * usize::from(backends[new.backend].weight)
-            };
-            // Earlier revisions also count the new client.
-            if is_worse(0) && (self.has_only_latest_revision() || is_worse(1)) {
+            if load * usize::from(config.weight) > most * usize::from(backends[new.backend].weight)
+            {
                 return Err(format!(
                     "least chose backend {} with {load} connections at {} ms, although backend {other} had at most {most}",
                     new.backend,

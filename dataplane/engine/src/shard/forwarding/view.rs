@@ -17,36 +17,11 @@ pub struct ForwardedView<'a> {
     connection: &'a Forwarded,
 }
 
-/// What the caller must do after a backend has refused a connection or has not responded.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct FollowUp {
-    /// The time to wait before the change, in microseconds.
-    pub pause_us: Option<u64>,
-    pub change: ForwardChange,
-}
-
 impl Shard {
     #[inline(always)]
     #[must_use]
     pub fn forwarded_view(&self, id: u32) -> Option<ForwardedView<'_>> {
         Some(ForwardedView { shard: self, id, connection: self.forwarded(id)? })
-    }
-
-    /// Declares that the caller continues the forwarded connections that are
-    /// [paused](ForwardedView::pause_us), [queued](Self::queues_forwarded) or
-    /// [aborted](ForwardedView::is_aborted). Otherwise, and before revision 2, the shard removes
-    /// such connections at once.
-    ///
-    /// All replicas must agree. Call this on a new or restored shard.
-    pub fn let_forwarded_wait(&mut self) {
-        self.forwarding.has_tracker = true;
-    }
-
-    /// Returns whether the shard keeps the forwarded connections that a command terminates.
-    #[must_use]
-    pub fn keeps_aborted(&self) -> bool {
-        self.forwarding.lets_clients_wait(self.revision())
     }
 
     /// Returns whether a retry has removed this connection so that its next SYN can join a queue.
@@ -82,7 +57,7 @@ impl ForwardedView<'_> {
     #[doc(hidden)]
     #[must_use]
     pub fn can_reopen(&self) -> bool {
-        self.connection.can_reopen(&self.shard.pools, self.shard.revision())
+        self.connection.can_reopen(&self.shard.pools)
     }
 
     /// Returns the sum of all traffic reports.
@@ -114,30 +89,23 @@ impl ForwardedView<'_> {
         self.rules().map_or(0, |rules| rules.connect_timeout_us)
     }
 
-    /// Returns how to report that the current backend has failed, `elapsed_us` after the first try.
+    /// Returns the change that reports that the current backend has failed.
     #[must_use]
-    pub fn after_failure(&self, elapsed_us: u64) -> FollowUp {
-        let at_once = |change| FollowUp { pause_us: None, change };
-        let Some(rules) = self.rules() else { return at_once(ForwardChange::Unanswered) };
-
-        let step_decides = self.shard.forwarding.lets_clients_wait(self.shard.revision());
-        if step_decides && !self.direct || self.has_next_backend(&self.shard.pools, rules) {
-            return at_once(ForwardChange::Refused);
-        }
-        match self.attempt.pause_us(rules, elapsed_us).filter(|_| !self.direct) {
-            None => at_once(ForwardChange::Unanswered),
-            pause_us => FollowUp { pause_us, change: ForwardChange::NextRound },
-        }
+    pub fn after_failure(&self) -> ForwardChange {
+        let can_retry = self
+            .rules()
+            .is_some_and(|rules| !self.direct || self.has_next_backend(&self.shard.pools, rules));
+        if can_retry { ForwardChange::Refused } else { ForwardChange::Unanswered }
     }
 
     /// Like [`after_failure`](Self::after_failure), if the backend has not responded by the shard time `now`.
     #[must_use]
-    pub fn after_timeout(&self, now: Instant) -> FollowUp {
+    pub fn after_timeout(&self, now: Instant) -> ForwardChange {
         let elapsed_us = now.since_us(self.opened_at());
         if self.rules().is_some_and(|rules| self.attempt.repeats_after_timeout(rules, elapsed_us)) {
-            return FollowUp { pause_us: None, change: ForwardChange::NextRound };
+            return ForwardChange::NextRound;
         }
-        self.after_failure(self.connect_timeout_us())
+        self.after_failure()
     }
 
     /// If the connection is between two rounds of attempts, returns the time after which the caller
@@ -178,7 +146,7 @@ impl ForwardedView<'_> {
     }
 
     pub(super) fn rules(&self) -> Option<RetryRules> {
-        self.retry_rules(&self.shard.config, &self.shard.files, self.shard.revision())
+        self.retry_rules(&self.shard.config, &self.shard.files)
     }
 }
 

@@ -193,7 +193,6 @@ fn writer_displaces_the_connections_of_a_removed_pool_whose_name_it_takes() {
 #[test]
 fn forwarded_client_leaves_a_removed_backend_even_without_redispatch() {
     let (mut rig, _) = connected(PoolMode::Forward);
-    rig.apply(|shard, _, _| shard.let_forwarded_wait());
     rig.config.pools[0].redispatch = false;
     remove_first(&mut rig);
 
@@ -236,24 +235,5 @@ fn portable_snapshot_keeps_removed_backends() {
         }
         rig.config = larger;
         assert_eq!(configured(&mut rig), [2; 3]);
-    }
-}
-
-#[test]
-fn revision_1_keeps_only_the_connections() {
-    for mode in MODES {
-        let (mut rig, original) = connected(mode);
-        remove_first(&mut rig);
-        rig.apply(|shard, now, _| shard.set_revision(now, 1));
-        assert_eq!(removed(&mut rig), "");
-        rig.fail_over();
-        remove_first(&mut rig);
-        assert_eq!(removed(&mut rig), "");
-
-        rig.apply(|shard, now, _| shard.set_revision(now, 2));
-        rig.config = original;
-        rig.reload();
-        assert_eq!(configured(&mut rig), [0, 0, 2]);
-        assert_eq!(rig.spread(), [2; 3]);
     }
 }

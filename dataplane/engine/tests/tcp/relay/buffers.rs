@@ -2,7 +2,6 @@
 
 use engine::buffer::BLOCK_BYTES;
 use engine::settings::{ServiceSettings, SettingsBuilder};
-use engine::time::Instant;
 
 use super::net::{Exchange, Net, relay_config};
 use super::{MB, finish};
@@ -220,24 +219,6 @@ fn upload_that_the_backend_reads_passes_those_that_fill_the_memory() {
     net.run(3 * SECOND_US);
     assert!(net.accepted(read).peer_closed, "{:?}", net.accepted(read));
 
-    finish(&mut net, 120 * SECOND_US);
-    net.assert_empty();
-}
-
-#[test]
-fn transfers_continue_through_changes_of_the_revision() {
-    let mut net = network(config(), FAR_US / 5, NEAR_US);
-    net.begin(Exchange::new(8 * MB, 8 * MB));
-    net.begin(Exchange { client_reads_at: 3 * SECOND_US, ..Exchange::new(0, MB) });
-
-    for revision in [1, 2, 3, 0, 3, 2] {
-        net.run(SECOND_US / 5);
-        for shard in [&mut net.relay, &mut net.backup] {
-            shard.set_revision(Instant::from_micros(net.now_us), revision);
-            assert_eq!(shard.check(), Ok(()));
-        }
-        net.kill(0);
-    }
     finish(&mut net, 120 * SECOND_US);
     net.assert_empty();
 }

@@ -128,18 +128,16 @@ fn queued_client_is_not_idle() {
 
 #[test]
 fn client_has_time_to_reply_to_overdue_keepalives() {
-    for revision in [0, 1] {
-        let mut config = relay_config(1);
-        config.services[0].keepalive =
-            Some(Keepalive { idle_us: SECOND, interval_us: SECOND, probes: 3 });
-        let mut net = Net::new(config, Quality::perfect(20_000), 1);
-        for shard in [&mut net.relay, &mut net.backup] {
-            shard.set_revision(engine::time::Instant::from_micros(net.now_us), revision);
-        }
-        net.begin(staying(10, 10));
-        net.run(SECOND / 2);
-        net.now_us += 10 * SECOND;
-        net.run(10 * SECOND);
-        assert_eq!(net.relay.stats().keepalive_timeouts > 0, revision == 0);
-    }
+    let mut config = relay_config(1);
+    config.services[0].keepalive =
+        Some(Keepalive { idle_us: SECOND, interval_us: SECOND, probes: 3 });
+    let mut net = Net::new(config, Quality::perfect(20_000), 1);
+    net.begin(staying(10, 10));
+    net.run(SECOND / 2);
+
+    net.now_us += 10 * SECOND;
+    net.run(10 * SECOND);
+
+    assert!(net.relay.stats().keepalive_probes > 0);
+    assert_eq!(net.relay.stats().keepalive_timeouts, 0);
 }

@@ -2,8 +2,6 @@
 
 use engine::buffer::BLOCK_BYTES;
 use engine::settings::{ServiceKind, ServiceSettings};
-use engine::shard::REVISION;
-use engine::time::Instant;
 
 use super::net::{Exchange, FRONT, Net, buffering_config, relay_config};
 use super::{MB, finish};
@@ -45,23 +43,17 @@ fn serves(net: &mut Net, port: u16) -> bool {
 
 #[test]
 fn relay_stops_reading_for_a_silent_client() {
-    let held_bytes = |revision| {
-        let mut net = Net::perfect(relay_config(1).with(|config| config.pool_blocks = 8192));
-        for shard in [&mut net.relay, &mut net.backup] {
-            shard.set_revision(Instant::from_micros(net.now_us), revision);
-        }
+    let mut net = Net::perfect(relay_config(1).with(|config| config.pool_blocks = 8192));
 
-        // The client's retransmission timer expires while the distant backend is in slow start.
-        net.back.quality = Quality::perfect(200_000);
-        net.begin(Exchange::new(0, 10 * MB));
-        net.run(10_000);
-        net.cut_off_clients();
-        net.run(15 * SECOND_US);
-        net.relay.blocks_of(0) as usize * BLOCK_BYTES
-    };
+    // The client's retransmission timer expires while the distant backend is in slow start.
+    net.back.quality = Quality::perfect(200_000);
+    net.begin(Exchange::new(0, 10 * MB));
+    net.run(10_000);
+    net.cut_off_clients();
+    net.run(15 * SECOND_US);
 
-    let (before, now) = (held_bytes(2), held_bytes(REVISION));
-    assert!(now < 100_000 && before > 4 * now, "{now} B instead of {before} B");
+    let held_bytes = net.relay.blocks_of(0) as usize * BLOCK_BYTES;
+    assert!(held_bytes < 100_000, "{held_bytes} B");
 }
 
 #[test]

@@ -1,7 +1,5 @@
 //! The queue of slow readers.
 
-use engine::time::Instant;
-
 use super::finish;
 use super::net::{Exchange, Net, relay_config};
 
@@ -23,12 +21,6 @@ fn await_queue(net: &mut Net) -> bool {
     net.run_until(5 * SECOND_US, |net| net.relay.has_slow_readers())
 }
 
-fn lower_revision(net: &mut Net) {
-    for shard in [&mut net.relay, &mut net.backup] {
-        shard.set_revision(Instant::from_micros(net.now_us), 1);
-    }
-}
-
 #[test]
 fn queue_survives_a_takeover_and_a_snapshot() {
     let mut net = paused_downloads(SECOND_US);
@@ -45,19 +37,6 @@ fn short_pause_does_not_make_a_reader_slow() {
     let mut net = paused_downloads(SECOND_US / 20);
     assert!(!await_queue(&mut net));
     assert!(net.all_complete());
-}
-
-#[test]
-fn older_revision_has_no_queue() {
-    let mut net = paused_downloads(SECOND_US);
-    lower_revision(&mut net);
-    assert!(!await_queue(&mut net));
-
-    let mut net = paused_downloads(SECOND_US);
-    assert!(await_queue(&mut net));
-    lower_revision(&mut net);
-    assert!(!net.relay.has_slow_readers());
-    finish(&mut net, SECOND_US);
 }
 
 #[test]

@@ -1,7 +1,6 @@
 //! Limits and affinity by the client's address, which these tests vary through PROXY headers.
 
 use engine::settings::Balance;
-use engine::time::Instant;
 
 use super::idle::staying;
 use super::*;
@@ -34,14 +33,6 @@ fn limit_applies_to_the_client_in_the_header() {
     assert!(!connect(&mut net, 1));
     net.send_and_abort(0, true, 0);
     assert_eq!([1, 1].map(|client| connect(&mut net, client)), [true, false]);
-
-    // While an older release shares the log, the connections count toward the proxy again.
-    for (revision, expected) in [(0, [false, false]), (1, [false, true])] {
-        for shard in [&mut net.relay, &mut net.backup] {
-            shard.set_revision(Instant::from_micros(net.now_us), revision);
-        }
-        assert_eq!([1, 4].map(|client| connect(&mut net, client)), expected);
-    }
 }
 
 #[test]

@@ -145,7 +145,9 @@ pub fn copy_of(shard: &Shard, config: &SettingsBuilder) -> Shard {
 
 pub fn reload(shard: &mut Shard, now: Instant, config: &SettingsBuilder, out: &mut impl Egress) {
     let config = config.clone().build().unwrap();
-    shard.apply_settings(now, &config, &content(), out).expect("the reload must succeed");
+    shard
+        .apply_settings(now, &config, &content(), &|_, _| false, out)
+        .expect("the reload must succeed");
 }
 
 /// Returns content with a single file, `/file.bin`.

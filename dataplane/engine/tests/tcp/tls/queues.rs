@@ -2,7 +2,6 @@
 
 use engine::guard::{Guard, MAX_ANSWER_LEN, Verdict};
 use engine::settings::TlsSettings;
-use engine::shard::End;
 use engine::wire::tcp::{Flags, Options};
 
 use super::rig::{FINISHED, FLIGHTS, HELLO, Rig, with_tls};
@@ -102,38 +101,6 @@ fn client_that_has_left_the_queue_gets_no_signature() {
 
     assert!(!rig.step_handshake());
     assert_eq!(rig.finish(), [("closed", 1)].into());
-}
-
-fn with_revision_2() -> Rig {
-    let mut rig = limited_to_two();
-    rig.net.input(|shard, now, _| shard.set_revision(now, 2));
-    rig
-}
-
-#[test]
-fn revision_2_resets_the_oldest_handshake_of_a_service() {
-    let mut rig = with_revision_2();
-    rig.establish(ECHO);
-    for port in [HTTP, ECHO, ECHO, ECHO] {
-        rig.connect(port, HELLO);
-        rig.run_ms(10);
-    }
-
-    let ends: Vec<_> = rig.clients.iter().map(|client| client.end).collect();
-    assert_eq!(ends, [None, None, Some(End::Reset), None, None]);
-    assert_eq!(rig.shard().handshakes_in_progress(), 3);
-    assert_eq!((0..8).map(|service| rig.shard().evictions(service).tls_overload).sum::<u64>(), 1);
-    assert_eq!(rig.finish(), [("closed", 3), ("overload", 1)].into());
-}
-
-#[test]
-fn revision_2_displaces_only_handshakes_without_a_step() {
-    let mut rig = with_revision_2();
-    connect(&mut rig, 1, HELLO);
-    rig.is_paused = true;
-    connect(&mut rig, 4, HELLO);
-
-    assert_eq!(ended(&rig), [false, true, true, true, false]);
 }
 
 #[test]

@@ -5,7 +5,6 @@
 
 use engine::shard::Shard;
 
-use super::tracker::Notice;
 use crate::io::Io;
 use crate::nic::Nic;
 use crate::replica::Replica;
@@ -24,13 +23,9 @@ impl<N: Nic> Replica<N> {
         io: &mut Io<N>,
         ends: impl Fn(&Shard, u32) -> bool,
     ) -> bool {
-        let shard = &self.shards.slots[index].shard;
-        let keeps_aborted = shard.keeps_aborted();
-        let (entries, _) = shard.forwarded_places();
+        let (entries, _) = self.shards.slots[index].shard.forwarded_places();
         let is_ready = self.has_capacity(index, input.body_len(), true, io)
-            && self.shards.budget.admits_pass(entries)
-            && (keeps_aborted || self.abort_by_changes(index, now, io, &ends))
-            && self.has_capacity(index, input.body_len(), true, io);
+            && self.shards.budget.admits_pass(entries);
         if !is_ready {
             return false;
         }
@@ -38,45 +33,10 @@ impl<N: Nic> Replica<N> {
         let slot = &mut self.shards.slots[index];
         slot.tracker.resets_after = Some(self.log.lsn);
         for id in 0..entries as u32 {
-            if !ends(&slot.shard, id) {
-                continue;
-            }
-            slot.tracker.abort(now.local_us, id);
-
-            // Step revision 1 removes a direct connection even if it is closed.
-            if !keeps_aborted {
-                slot.handle_notice(now.local_us, self.ownership.source, id, Notice::Reset, io);
-                slot.tracker.drop_connection(id);
+            if ends(&slot.shard, id) {
+                slot.tracker.abort(now.local_us, id);
             }
         }
         self.log_and_step(index, now, input, io)
-    }
-
-    /// Closes the connections one by one, since step revision 1 would remove open ones before they
-    /// have been reset. Returns false if the log is full.
-    fn abort_by_changes(
-        &mut self,
-        index: usize,
-        now: Now,
-        io: &mut Io<N>,
-        ends: impl Fn(&Shard, u32) -> bool,
-    ) -> bool {
-        let (entries, _) = self.shards.slots[index].shard.forwarded_places();
-        for id in 0..entries as u32 {
-            if self.shards.slots[index].tracker.changes.is_full()
-                && !self.log_tracked(index, now, io)
-            {
-                return false;
-            }
-
-            let slot = &mut self.shards.slots[index];
-            if ends(&slot.shard, id)
-                && slot.shard.forwarded(id).is_some_and(|entry| !entry.is_closed())
-            {
-                slot.tracker.abort(now.local_us, id);
-                slot.tracker.report_abort(id);
-            }
-        }
-        self.log_tracked(index, now, io)
     }
 }

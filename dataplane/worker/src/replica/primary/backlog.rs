@@ -135,7 +135,6 @@ impl Backlog {
         pool.open_accounts(
             (0..CLASSES * SERVICES).map(|queue| is_unmatched(queue).then_some(UNMATCHED_BLOCKS)),
         );
-        pool.share_between_accounts(true);
 
         Backlog {
             pool,

@@ -28,7 +28,7 @@ use contract::{GateMode, Path};
 use engine::egress::MAX_LONG_PARTS;
 use engine::hash::flow_hash;
 use engine::settings::ServiceSettings;
-use engine::shard::{Correction, NO_SLOT, Shard};
+use engine::shard::{NO_SLOT, Shard};
 use engine::time::Instant;
 use engine::wire::ethernet::{self, Mac};
 use engine::wire::icmp_error::IcmpError;
@@ -239,10 +239,7 @@ impl<N: Nic> Replica<N> {
             let is_due = shard
                 .frame_loss_at()
                 .is_none_or(|at| now.shard.since_us(at) > LOSS_LOG_INTERVAL_US);
-            if is_due
-                && Correction::FrameLoss.is_in(shard.revision())
-                && shard.memory().connections > 0
-            {
+            if is_due && shard.memory().connections > 0 {
                 // If the log is full, a later iteration tries again.
                 self.log_and_step(index, now, Input::FrameLoss, io);
             }

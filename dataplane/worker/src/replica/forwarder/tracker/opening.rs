@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use arrayvec::ArrayVec;
 use engine::seq::SeqNumber;
 use engine::shard::{
-    FollowUp, ForwardChange, ForwardedView, LOSS_RECOVERY_US, MAX_EXCUSED_US, Origin, Shard,
+    ForwardChange, ForwardedView, LOSS_RECOVERY_US, MAX_EXCUSED_US, Origin, Shard,
 };
 use engine::wire::segment::Segment;
 use engine::wire::tcp::Flags;
@@ -183,20 +183,16 @@ impl Tracker {
 
     /// Handles a rejected SYN.
     pub(super) fn on_refusal(&mut self, now_us: u64, connection: &ForwardedView<'_>) {
-        let Some(opening) = self.opening(connection.id()) else { return };
-        let elapsed_us = opening.syn_at.age_us(now_us);
-        self.report_failure(now_us, connection, connection.after_failure(elapsed_us));
+        if self.opening(connection.id()).is_some() {
+            self.report_failure(now_us, connection.id(), connection.after_failure());
+        }
     }
 
-    fn report_failure(&mut self, now_us: u64, connection: &ForwardedView<'_>, follow_up: FollowUp) {
-        let track = &mut self.tracks[connection.id() as usize];
+    fn report_failure(&mut self, now_us: u64, id: u32, change: ForwardChange) {
+        let track = &mut self.tracks[id as usize];
         track.confidence = Confidence::Complete;
         track.quick_left = 0;
-
-        match follow_up {
-            FollowUp { pause_us: Some(pause_us), .. } => self.pause(now_us, connection, pause_us),
-            FollowUp { change, .. } => self.abandon_backend(now_us, connection.id(), change),
-        }
+        self.abandon_backend(now_us, id, change);
     }
 
     pub fn pause(&mut self, now_us: u64, connection: &ForwardedView<'_>, pause_us: u64) {
@@ -237,7 +233,7 @@ impl Tracker {
             return Disposition::Step;
         }
 
-        let change = connection.after_timeout(self.shard_now).change;
+        let change = connection.after_timeout(self.shard_now);
         self.abandon_backend(now_us, connection.id(), change);
         if change.is_retry() { Disposition::Step } else { Disposition::Drop }
     }
@@ -325,7 +321,7 @@ impl Tracker {
             if connection.is_transparent() {
                 self.unanswered = Some((connection.server, self.shard_now));
             }
-            self.report_failure(now_us, connection, connection.after_timeout(self.shard_now));
+            self.report_failure(now_us, id, connection.after_timeout(self.shard_now));
         } else {
             self.queue_notice(id, Notice::Syn);
         }

@@ -5,7 +5,7 @@
 //! that with a RST of its own. Any other replies with an ACK, which reveals the exact number.
 
 use engine::seq::SeqNumber;
-use engine::shard::{ForwardChange, ForwardedView, Why};
+use engine::shard::{ForwardChange, ForwardedView};
 
 use super::Tracker;
 use super::phase::{Aborted, Phase, Tick};
@@ -112,12 +112,6 @@ impl Tracker {
 
         self.changes.retain(|(other, change)| *other != id || !change.is_retry());
         self.unreset = 0..self.tracks.len();
-    }
-
-    /// Queues the changes that mark a connection as aborted in the shard.
-    pub fn report_abort(&mut self, id: u32) {
-        self.tracks[id as usize].reason = Why::Ordered;
-        self.queue_change(id, ForwardChange::Closed);
     }
 
     /// Ends a connection that has timed out, and returns the segments that reset its endpoints.
