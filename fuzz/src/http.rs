@@ -1,15 +1,12 @@
 //! Fuzzes the HTTP service. The output must be the same whether the input arrives whole, in chunks, or with very little
 //! memory for responses. No response may contain a file from another document root.
 
-// Only the released API can call a service without a shard.
-#![allow(clippy::disallowed_types)]
-
 use std::collections::VecDeque;
 use std::sync::LazyLock;
 
-use engine::config::{ServiceConfig, ServiceKind};
 use engine::content::{Content, FileId, SourceFile, listings};
-use engine::service::{ByteStream, ServiceState};
+use engine::service::{ByteStream, Context, Event, ServiceState};
+use engine::settings::{ServiceKind, ServiceSettings};
 use engine::snapshot::{Reader, Writer};
 use engine::time::Instant;
 
@@ -31,9 +28,9 @@ static CONTENT: LazyLock<Content> = LazyLock::new(|| {
     Content::new(files).expect("the paths are distinct")
 });
 
-static CONFIG: LazyLock<ServiceConfig> = LazyLock::new(|| {
+static CONFIG: LazyLock<ServiceSettings> = LazyLock::new(|| {
     let kind = ServiceKind::Http { root: "www".to_owned(), directory_index: true };
-    ServiceConfig::new("web", 80, kind)
+    ServiceSettings::new("web", 80, kind)
 });
 
 pub fn run(input: &[u8]) {
@@ -70,18 +67,18 @@ struct Response {
 fn serve<'a>(chunks: impl Iterator<Item = &'a [u8]>, memory: usize) -> Response {
     let mut state = ServiceState::new(&CONFIG.kind);
     let mut stream = Stream { memory, ..Stream::default() };
-    state.accept(&CONFIG, &CONTENT, &mut stream);
+    state.handle(Event::Accept, Context::new(&CONFIG, &CONTENT), &mut stream);
     for chunk in chunks {
         stream.unread.extend(chunk);
         stream.unread.make_contiguous();
         stream.memory = memory;
-        state.data(&CONFIG, &CONTENT, &mut stream);
+        state.handle(Event::Data, Context::new(&CONFIG, &CONTENT), &mut stream);
         drain(&mut state, &mut stream, memory);
         state = save_and_restore(&state);
     }
     stream.peer_closed = true;
     stream.memory = memory;
-    state.closed(&CONFIG, &CONTENT, &mut stream);
+    state.handle(Event::Closed, Context::new(&CONFIG, &CONTENT), &mut stream);
     drain(&mut state, &mut stream, memory);
     assert!(!stream.aborted, "the service aborted the connection unexpectedly");
     Response { bytes: stream.written, closed: stream.closed }
@@ -93,7 +90,7 @@ fn drain(state: &mut ServiceState, stream: &mut Stream, memory: usize) {
         stream.blocked = false;
         stream.memory = memory;
         let before = stream.written.len();
-        state.writable(&CONFIG, &CONTENT, stream);
+        state.handle(Event::Writable, Context::new(&CONFIG, &CONTENT), stream);
         assert!(stream.written.len() > before || !stream.blocked, "the service made no progress");
     }
 }

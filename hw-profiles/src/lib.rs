@@ -11,12 +11,6 @@ mod builtin;
 mod pci;
 mod profile;
 
-/// The previous location of the TOML reader.
-#[deprecated(since = "0.4.0", note = "moved to the crate `strict-toml`")]
-pub mod strict {
-    pub use strict_toml::*;
-}
-
 pub use builtin::{ProfileError, builtin, for_card, load, load_text, load_with_warnings, names};
 pub use pci::{NotAPciId, PciId};
 pub use profile::{

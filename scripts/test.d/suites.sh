@@ -6,7 +6,7 @@ SUITES=(
     "worlds        2,000 more simulated clusters"
     "model         the models of failover and of register changes"
     "mutants       injected bugs that the simulator must catch"
-    "api           the public API compared with the last release, and the dependency policy"
+    "dependencies  the dependency policy"
     "counts        instruction counts of the packet path"
     "hosts         slow end-to-end tests of host mode, fitness and routed mode"
     "upgrades      upgrades from every supported release, and rollbacks; needs Debian 12"
@@ -94,10 +94,7 @@ suite_model() { check cargo test --locked --package controlplane-model --test ex
 
 suite_mutants() { check "$REPO/scripts/mutants"; }
 
-suite_api() {
-    check "$REPO/scripts/api-check"
-    check "$REPO/scripts/dependency-check"
-}
+suite_dependencies() { check "$REPO/scripts/dependency-check"; }
 
 suite_counts() { check_optimized counts; }
 

@@ -7,7 +7,6 @@ use crate::Location;
 
 /// A message never quotes a file's contents, which may include a private key.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum PemError {
     #[error("cannot read {0}: {1}; check the path and its permissions")]
     Unreadable(PathBuf, io::Error),
@@ -33,7 +32,6 @@ pub enum PemError {
 
 /// A syntax error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum Problem {
     #[error(
         "expected text; save a UTF-16 file as UTF-8, or convert DER data with `openssl x509 -inform der` or \

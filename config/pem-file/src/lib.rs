@@ -22,7 +22,6 @@ use syntax::{Kind, Section};
 const MAX_FILE_BYTES: u64 = 128 << 20;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Location {
     pub file: PathBuf,
     pub line: usize,

@@ -2,8 +2,6 @@
 
 use std::ops::{Deref, DerefMut};
 
-#[allow(clippy::disallowed_types)]
-pub use crate::compat::ExtraCounters;
 use crate::snapshot::{Reader, Snapshot, SnapshotError, Writer};
 
 macro_rules! counters {
@@ -84,7 +82,6 @@ impl Snapshot for Counters {
 counters! {
     /// All event counts since the shard was created, including the fields of [`Counters`]. Snapshots store the fields
     /// below by name, so adding one is compatible.
-    #[non_exhaustive]
     Stats: Counters {
         /// Turns in which a connection continued work that had exceeded the budget of a step.
         deferred_turns,

@@ -13,9 +13,6 @@
 
 pub mod addr;
 pub mod buffer;
-mod compat;
-#[path = "compat/config.rs"]
-pub mod config;
 mod connections;
 pub mod content;
 pub mod counters;

@@ -20,7 +20,6 @@ const MAX_RSA_BITS: usize = 4096;
 pub(crate) type Certificate = CertificateInner<Raw>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum KeyType {
     Rsa { bits: usize },
     EcdsaP256,
@@ -68,7 +67,6 @@ impl fmt::Display for KeyType {
 
 /// The properties of a server certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct CertificateInfo {
     pub file: PathBuf,
     /// The DNS names in lowercase, or the common name if there are none.

@@ -7,7 +7,6 @@ use pem_file::{Location, PemError};
 /// Why a [`Service`](crate::Service) cannot be loaded. A message never quotes a file's contents, which may contain a
 /// private key.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum LoadError {
     #[error("no certificate is configured; set tls_cert_file")]
     NoCertificateFiles,

@@ -89,7 +89,6 @@ impl Mbuf {
     }
 
     /// Allocates an empty GSO frame with minimal headroom.
-    #[doc(hidden)]
     #[must_use]
     pub fn allocate_gso(pool: &Mempool) -> Option<Mbuf> {
         let mut frame = pool.allocate()?;

@@ -16,7 +16,6 @@ use crate::mbuf::Mbuf;
 use crate::mempool::Mempool;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum BondMode {
     /// IEEE 802.3ad. The flows are distributed by their addresses and ports.
     Lacp,
@@ -25,7 +24,6 @@ pub enum BondMode {
 
 /// The state of one device in a bond.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct BondMember {
     pub link: Link,
     /// Whether the member has a link and, with LACP, belongs to the aggregate and is not silent.

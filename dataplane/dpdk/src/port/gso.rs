@@ -65,7 +65,7 @@ impl LongFrames {
     /// unique in the process.
     ///
     /// # Errors
-    /// Fails if EAL has too little memory. [`small_bytes`](Self::small_bytes) returns the amount required.
+    /// Fails if EAL has too little memory. [`small_pools`](Self::small_pools) describes what is required.
     pub fn small(
         eal: &Eal,
         name: &str,
@@ -74,11 +74,6 @@ impl LongFrames {
         users: u16,
     ) -> Result<Self, MempoolError> {
         Self::create(eal, name, device, Self::configs(profile, users, Self::SMALL))
-    }
-
-    #[must_use]
-    pub fn small_bytes(profile: &Profile, users: u16) -> u64 {
-        total_bytes(Self::configs(profile, users, Self::SMALL))
     }
 
     /// Returns the dimensions of the pools that [`small`](Self::small) creates.

@@ -13,7 +13,6 @@ use libc::{
 /// The flow hash is the lower half of the Toeplitz hash of the addresses and ports. Its key has a period of 16 bits, so
 /// the hash depends only on the XOR of the input's 16-bit words.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Steering {
     /// The first 16 bits of the RSS key.
     pub key: u16,

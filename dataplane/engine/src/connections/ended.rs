@@ -19,7 +19,6 @@ const MAX_LABEL_BYTES: usize = 128;
 
 /// A connection log entry for a client connection that has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ConnectionEnd {
     /// The local and remote endpoints. The remote endpoint is the client or a downstream proxy.
     pub flow: Flow,

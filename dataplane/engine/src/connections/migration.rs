@@ -41,7 +41,7 @@ impl Connections<'_> {
             Some(successor) => {
                 let buffers = &mut self.shared.buffers;
                 let blocks = tcb.blocks(buffers) + tls_blocks;
-                buffers.blocks.rebill_anyway(blocks, tcb.service.into(), successor.into());
+                buffers.blocks.move_charge(blocks, tcb.service.into(), successor.into());
                 self.move_to_service(id, successor);
             }
             // Without a successor, the connection stays open until its next request or FIN.
@@ -64,7 +64,7 @@ impl Connections<'_> {
     }
 
     /// Moves a connection to another service. The caller must already have charged its blocks to that service.
-    pub fn move_to_service(&mut self, id: u32, service: u16) {
+    fn move_to_service(&mut self, id: u32, service: u16) {
         let half_open = self.slots.has(id, TcbFlags::HALF_OPEN);
         self.usage.unlist_half_open(self.slots, id);
         let Some(tcb) = self.slots.tcb_mut(id) else { return };

@@ -98,7 +98,6 @@ impl ServiceUse {
 /// The handshakes that a service's limits have ended since the last reload. These counts are not
 /// part of the replicated state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Evictions {
     /// TCP handshakes that made room for a newer one.
     pub backlog: u64,
@@ -305,11 +304,6 @@ impl Usage {
 
     fn half_open(&self, slots: &Slots) -> Vec<u32> {
         self.services.iter().flat_map(|service| service.half_open_list.ids(slots)).collect()
-    }
-
-    pub fn add_services(&mut self, config: &Settings) {
-        self.services.resize(config.services.len(), ServiceUse::default());
-        self.evictions.resize(config.services.len(), Evictions::default());
     }
 
     /// Recomputes usage from all slots after a reload has renumbered the services.

@@ -30,7 +30,6 @@ pub(crate) enum Priority {
 
 /// An input that sets the writer of a pool and wakes its queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct PoolUpdate {
     pub pool: u16,
     /// The new writer, if it changes. The connections to all other backends are reset.

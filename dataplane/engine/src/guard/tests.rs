@@ -503,7 +503,7 @@ fn full_backlog_evicts_the_oldest_connection() {
         harness.receive(&syn(client, options()));
     }
     assert_eq!(harness.shard.services()[0].half_open, 100);
-    assert_eq!(harness.shard.counters().half_open_recycled, 50);
+    assert_eq!(harness.shard.stats().half_open_recycled, 50);
     let oldest = harness.shard.connections(0).map(|info| info.flow.remote).min();
     assert_eq!(oldest, Some(flow(50).local));
 }

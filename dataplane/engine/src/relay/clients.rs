@@ -173,7 +173,6 @@ impl RelayClients {
             scheduler.push(client, tcb);
             match relay.pool() {
                 Some(pool) => self.join_queue(slots, pool, client),
-                // Only a reload keeps a removed pool; `extend_settings` does not.
                 None => (relay.phase, tcb.deadlines.service) = (Phase::Attached, NEVER),
             }
         }

@@ -110,7 +110,7 @@ impl Files {
     ) -> Result<(), SnapshotError> {
         let removed: Vec<Extension> = restore_settings(input, "options of retired pools")?;
         for (pool, extension) in config.pools[self.first_pool.into()..].iter_mut().zip(removed) {
-            extension.apply(pool);
+            *pool = extension.applied_to(pool);
         }
         for retired in &mut self.retired {
             let what = "pools of a retired service";

@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::bounds::{self, Bounds, between};
-use super::{ConfigError, check_range};
+use super::{SettingsError, check_range};
 use crate::addr::Addr;
 
 /// Limits for the connections of one service. `None` means unlimited.
@@ -69,7 +69,7 @@ impl SourceLimits {
         Addr::from_octets((u128::from_be_bytes(client.octets()) & mask).to_be_bytes())
     }
 
-    pub(super) fn validate(&self) -> Result<(), ConfigError> {
+    pub(super) fn validate(&self) -> Result<(), SettingsError> {
         check_range("sources.ipv4_prefix", self.ipv4_prefix, between!(1, 32))?;
         check_range("sources.ipv6_prefix", self.ipv6_prefix, between!(1, 128))?;
         check_range("sources.max_connections", self.max_connections, bounds::CONNECTIONS)?;
@@ -78,7 +78,7 @@ impl SourceLimits {
 }
 
 impl ServiceLimits {
-    pub(super) fn validate(&self, field: &str) -> Result<(), ConfigError> {
+    pub(super) fn validate(&self, field: &str) -> Result<(), SettingsError> {
         check_range(
             &format!("{field}.max_connections"),
             self.max_connections,
@@ -90,7 +90,7 @@ impl ServiceLimits {
 }
 
 impl Rate {
-    fn validate(&self, field: &str) -> Result<(), ConfigError> {
+    fn validate(&self, field: &str) -> Result<(), SettingsError> {
         check_range(&format!("{field}.rate.per_second"), self.per_second, bounds::RATE)?;
         check_range(&format!("{field}.rate.burst"), self.burst, bounds::CONNECTIONS)
     }

@@ -54,13 +54,6 @@ impl Settings {
         Settings(values, access)
     }
 
-    /// Replaces the configured services and pools, and keeps the retired ones that follow them.
-    pub(crate) fn overwrite(&mut self, Settings(new, access): Settings) {
-        self.0.services.splice(..new.services.len(), new.services);
-        self.0.pools.splice(..new.pools.len(), new.pools);
-        self.1 = access;
-    }
-
     /// Returns the defaults, which have no services.
     #[must_use]
     pub fn builder() -> SettingsBuilder {
@@ -84,7 +77,6 @@ impl Deref for Settings {
 
 /// The values of [`Settings`], before validation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct SettingsBuilder {
     /// The virtual IP addresses. Segments for other addresses reach a shard only on transparent connections.
     pub vips: Vec<Addr>,
@@ -111,8 +103,7 @@ pub struct SettingsBuilder {
     /// reuse their nonces. No step depends on this, so it may differ between nodes.
     pub forbids_tls: bool,
     /// Makes every search for a source port start among this many ports, which must not be 0. The simulator reuses ports
-    /// this way without opening thousands of connections. This is not a stable API.
-    #[doc(hidden)]
+    /// this way without opening thousands of connections.
     pub port_cycle: Option<u16>,
 }
 
@@ -218,7 +209,7 @@ pub enum Ecn {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ConfigError {
+pub enum SettingsError {
     #[error("invalid value {value} for {field}: expected {expected}")]
     OutOfRange {
         /// The path of the field.
@@ -234,11 +225,8 @@ pub enum ConfigError {
     PortTaken { port: u16, first: String, second: String },
     #[error("unknown pool {pool} in service \"{service}\": expected a configured pool")]
     NoPool { service: String, pool: u16 },
-    /// A pool enables both forwarding and replay.
-    #[error(
-        "pool \"{pool}\" cannot use both forward and replay: forwarded data is not buffered; remove one of them"
-    )]
-    ForwardedReplay { pool: String },
+    #[error("{kind} \"{name}\" cannot use both {features}: remove one of them")]
+    Conflict { kind: &'static str, name: String, features: &'static str },
     /// A relay uses the early commit rule, which relays do not support.
     #[error(
         "relay service \"{service}\" cannot use commit = \"early\": it requires responses that depend only on the \
@@ -251,15 +239,6 @@ pub enum ConfigError {
          requires a source address: set source, or remove route and proxy_from"
     )]
     ForwardReads { service: String },
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum SettingsError {
-    #[error(transparent)]
-    Invalid(#[from] ConfigError),
-    #[error("{kind} \"{name}\" cannot use both {features}: remove one of them")]
-    Conflict { kind: &'static str, name: String, features: &'static str },
 }
 
 impl SettingsBuilder {
@@ -298,7 +277,7 @@ impl SettingsBuilder {
         Some(conflict("pool", &pool.name, "a single writer and a standby"))
     }
 
-    pub(crate) fn validate(&self) -> Result<(), ConfigError> {
+    pub(crate) fn validate(&self) -> Result<(), SettingsError> {
         check_range("shards", self.shards, between!(1, 4096))?;
         check_range("max_connections", self.max_connections, bounds::CONNECTIONS)?;
         check_range("pool_blocks", self.pool_blocks, bounds::BLOCKS)?;
@@ -320,31 +299,31 @@ impl SettingsBuilder {
             service.validate()?;
             if let Some((other, port)) = ports.add(index, service) {
                 let (first, second) = (self.services[other].name.clone(), service.name.clone());
-                return Err(ConfigError::PortTaken { port, first, second });
+                return Err(SettingsError::PortTaken { port, first, second });
             }
             self.validate_relay(service)?;
         }
         self.pools.iter().try_for_each(|pool| pool.validate())
     }
 
-    fn validate_relay(&self, service: &ServiceSettings) -> Result<(), ConfigError> {
+    fn validate_relay(&self, service: &ServiceSettings) -> Result<(), SettingsError> {
         let ServiceKind::Relay { pool } = service.kind else { return Ok(()) };
         let service_name = || service.name.clone();
         let pools = std::iter::once(pool).chain(service.clients.routes.iter().map(|to| to.pool));
         for pool in pools {
             if self.pools.get(usize::from(pool)).is_none() {
-                return Err(ConfigError::NoPool { service: service_name(), pool });
+                return Err(SettingsError::NoPool { service: service_name(), pool });
             }
         }
         if service.commit == CommitRule::Early {
-            return Err(ConfigError::EarlyRelay { service: service_name() });
+            return Err(SettingsError::EarlyRelay { service: service_name() });
         }
         let forward_only = |pool: &u16| !self.pools[usize::from(*pool)].can_relay();
         let clients = &service.clients;
         let reads = clients.reads_first_bytes();
         if reads && (forward_only(&pool) || clients.routes.iter().any(|to| forward_only(&to.pool)))
         {
-            return Err(ConfigError::ForwardReads { service: service_name() });
+            return Err(SettingsError::ForwardReads { service: service_name() });
         }
         Ok(())
     }
@@ -355,7 +334,7 @@ impl SettingsBuilder {
 }
 
 impl TcpConfig {
-    fn validate(&self) -> Result<(), ConfigError> {
+    fn validate(&self) -> Result<(), SettingsError> {
         check_range("tcp.min_rto_us", self.min_rto_us, between!(1000, 10_000_000))?;
         check_range("tcp.max_rto_us", self.max_rto_us, between!(1_000_000, 240_000_000))?;
         check_range("tcp.initial_rto_us", self.initial_rto_us, between!(1000, 10_000_000))?;
@@ -377,9 +356,9 @@ fn check_range<T: Ord + Into<u64>>(
     field: &str,
     value: impl Into<Option<T>>,
     Bounds { min, max, expected }: Bounds<T>,
-) -> Result<(), ConfigError> {
+) -> Result<(), SettingsError> {
     let Some(value) = value.into().filter(|it| *it < min || *it > max) else { return Ok(()) };
-    Err(ConfigError::OutOfRange { field: field.to_owned(), value: value.into(), expected })
+    Err(SettingsError::OutOfRange { field: field.to_owned(), value: value.into(), expected })
 }
 
 #[cfg(test)]

@@ -4,13 +4,11 @@ use serde::{Deserialize, Serialize};
 use siphasher::sip::SipHasher13;
 
 use super::bounds::{self, Bounds, between};
-use super::{ConfigError, ServiceKind, SettingsBuilder, check_range};
+use super::{ServiceKind, SettingsBuilder, SettingsError, check_range};
 use crate::addr::{Addr, Endpoint};
-use crate::compat::Surplus;
 
 /// A group of interchangeable backends. [`stored`](super::stored) has its serialized form.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct PoolSettings {
     pub name: String,
     pub backends: Vec<BackendConfig>,
@@ -45,12 +43,10 @@ pub struct PoolSettings {
     pub queue_us: u64,
     /// How long a recovered backend takes to ramp up to its full weight.
     pub slow_start_us: u64,
-    pub(crate) surplus: Surplus,
 }
 
 /// How a pool connects clients to its backends.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum PoolMode {
     /// Terminate the client's connection, and open another one to a backend.
     #[default]
@@ -67,7 +63,6 @@ pub enum PoolMode {
 
 /// The settings of a pool with replay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ReplaySettings {
     /// Whether only pending HTTP/1 GET, HEAD and OPTIONS requests are replayed, instead of all client data.
     pub is_http: bool,
@@ -106,7 +101,6 @@ impl ReplaySettings {
 /// The settings of a pool with a hot standby.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct StandbySettings {
     /// Whether responses are compared by the HTTP rules of replay instead of byte for byte.
     pub is_http: bool,
@@ -154,7 +148,6 @@ impl Replay {
 
 /// The load balancing algorithm.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Balance {
     /// Weighted round robin.
     #[default]
@@ -281,7 +274,7 @@ impl PoolSettings {
 
     #[must_use]
     pub fn is_direct(&self) -> bool {
-        self.mode == PoolMode::Direct || self.surplus.is_direct
+        self.mode == PoolMode::Direct
     }
 
     #[must_use]
@@ -291,16 +284,12 @@ impl PoolSettings {
 
     /// Returns the settings for a connection that is already covered by replay.
     pub(crate) fn replay_limits(&self) -> ReplaySettings {
-        self.replay().unwrap_or(self.surplus.replay)
+        self.replay().unwrap_or_default()
     }
 
     #[must_use]
     pub fn standby(&self) -> Option<StandbySettings> {
-        if let PoolMode::Standby(standby) = self.mode {
-            Some(standby)
-        } else {
-            self.surplus.standby
-        }
+        if let PoolMode::Standby(standby) = self.mode { Some(standby) } else { None }
     }
 
     /// Returns whether the pool has a standby and backends that keep state.
@@ -350,11 +339,10 @@ impl PoolSettings {
             connect_timeout_us: 5_000_000,
             queue_us: 10_000_000,
             slow_start_us: 0,
-            surplus: Surplus::default(),
         }
     }
 
-    pub(crate) fn validate(&self) -> Result<(), ConfigError> {
+    pub(crate) fn validate(&self) -> Result<(), SettingsError> {
         let field = |name: &str| format!("pool \"{}\" {name}", self.name);
         check_range(&field("number of backends"), self.backends.len() as u64, bounds::BACKENDS)?;
         for backend in &self.backends {

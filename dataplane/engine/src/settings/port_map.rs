@@ -7,7 +7,6 @@ use crate::addr::Addr;
 
 /// The ports that services use, by address.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct PortMap(BTreeMap<Scope, Ranges>);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -3,13 +3,12 @@
 use serde::{Deserialize, Serialize};
 
 use super::bounds::{self, Bounds, between};
-use super::{Clients, ConfigError, PortRange, ServiceLimits, check_range};
+use super::{Clients, PortRange, ServiceLimits, SettingsError, check_range};
 use crate::addr::Addr;
 
 /// Nodes compare the serialized form, and snapshots contain it. Omit a new field from it while it has its default.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct ServiceSettings {
     pub name: String,
     /// The TCP port, at least 1. A [`ServiceKind::External`] service may use 0, in which case it does not listen.
@@ -235,7 +234,7 @@ pub struct Keepalive {
 }
 
 impl ServiceSettings {
-    pub(super) fn validate(&self) -> Result<(), ConfigError> {
+    pub(super) fn validate(&self) -> Result<(), SettingsError> {
         let field = |name: &str| format!("service \"{}\" {name}", self.name);
         let min = u16::from(self.kind != ServiceKind::External);
         check_range(&field("port"), self.port, Bounds { min, ..between!(1, 65_535) })?;
@@ -274,7 +273,6 @@ impl ServiceSettings {
 
 /// The limits on a service's TLS handshakes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
 pub struct TlsSettings {
     /// The maximum duration of a handshake.
     pub handshake_us: u64,

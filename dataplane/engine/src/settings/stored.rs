@@ -1,23 +1,78 @@
-//! The serialized form of pools, which nodes compare and snapshots contain. It has two parts, because older releases
-//! reject unknown fields in the first.
-
-#![allow(clippy::disallowed_types)]
+//! The serialized form of pools, which nodes compare and snapshots contain. It has two parts, because the last release
+//! rejects unknown fields in the first.
 
 use std::collections::BTreeMap;
 
 use serde::ser::SerializeMap;
 use serde::{Deserialize, Serialize, Serializer};
 
-use super::{Balance, PoolSettings, StandbySettings};
-use crate::config::{PoolConfig, PoolOptions};
+use super::{
+    BackendConfig, Balance, PoolMode, PoolSettings, ProxyHeader, Replay, ReplaySettings,
+    StandbySettings,
+};
+use crate::addr::Addr;
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct StoredPool {
-    pub config: PoolConfig,
+    pub config: Base,
     pub options: Extension,
 }
 
-/// The part that can grow. Omit a new field while it has its default, so that older nodes see no difference.
+/// The part that is fixed.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Base {
+    name: String,
+    backends: Vec<BackendConfig>,
+    balance: BaseBalance,
+    sources: Vec<Addr>,
+    proxy_header: ProxyHeader,
+    #[serde(default, skip_serializing_if = "is_default")]
+    forward: bool,
+    #[serde(default, skip_serializing_if = "is_default")]
+    direct: bool,
+    connect_timeout_us: u64,
+    queue_us: u64,
+    slow_start_us: u64,
+    #[serde(default, skip_serializing_if = "is_default")]
+    replay: Replay,
+    #[serde(default, skip_serializing_if = "is_default")]
+    replay_kib: Option<u32>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum BaseBalance {
+    RoundRobin,
+    Least,
+    Source,
+}
+
+impl Base {
+    fn of(pool: &PoolSettings) -> Base {
+        let replay_kib = pool.replay_limits().max_kib;
+        Base {
+            name: pool.name.clone(),
+            backends: pool.backends.clone(),
+            balance: match pool.balance {
+                Balance::RoundRobin | Balance::SingleWriter { .. } => BaseBalance::RoundRobin,
+                Balance::Least => BaseBalance::Least,
+                Balance::Source => BaseBalance::Source,
+            },
+            sources: pool.sources.clone(),
+            proxy_header: pool.proxy_header,
+            forward: pool.forwards(),
+            direct: pool.is_direct(),
+            connect_timeout_us: pool.connect_timeout_us,
+            queue_us: pool.queue_us,
+            slow_start_us: pool.slow_start_us,
+            replay: pool.replay().map_or(Replay::Off, ReplaySettings::protocol),
+            replay_kib: (replay_kib != ReplaySettings::default().max_kib).then_some(replay_kib),
+        }
+    }
+}
+
+/// The part that can grow. Omit a new field while it has its default, so that the last release sees no difference.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Extension {
@@ -57,7 +112,6 @@ impl Extension {
             connect_timeout_us: _,
             queue_us: _,
             slow_start_us: _,
-            surplus: _,
             balance,
             proxy_tls,
             sources_only,
@@ -83,29 +137,9 @@ impl Extension {
         }
     }
 
-    pub fn apply(self, pool: &mut PoolSettings) {
-        let Extension {
-            replay_validators,
-            replay_pause_us,
-            standby,
-            proxy_tls,
-            single_writer,
-            failback,
-            source_only,
-            hash_by_name,
-            no_redispatch,
-            retries,
-            transparent,
-            sticky_us,
-        } = self;
-        (pool.hashes_names, pool.redispatch) = (hash_by_name, !no_redispatch);
-        (pool.sources_only, pool.retries) = (source_only, retries);
-        pool.is_transparent = transparent;
-        pool.sticky_us = sticky_us;
-        PoolOptions { replay_validators, replay_pause_us, standby, proxy_tls }.apply(pool);
-        if single_writer {
-            pool.balance = Balance::SingleWriter { failback };
-        }
+    /// Returns `pool` with these options.
+    pub fn applied_to(self, pool: &PoolSettings) -> PoolSettings {
+        StoredPool { config: Base::of(pool), options: self }.into()
     }
 }
 
@@ -121,13 +155,49 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 
 impl From<&PoolSettings> for StoredPool {
     fn from(pool: &PoolSettings) -> StoredPool {
-        StoredPool { config: pool.clone().into(), options: Extension::of(pool) }
+        StoredPool { config: Base::of(pool), options: Extension::of(pool) }
     }
 }
 
 impl From<StoredPool> for PoolSettings {
-    fn from(stored: StoredPool) -> PoolSettings {
-        PoolSettings::from(stored.config).with(|pool| stored.options.apply(pool))
+    fn from(StoredPool { config, options }: StoredPool) -> PoolSettings {
+        let replay = ReplaySettings {
+            is_http: config.replay == Replay::Http,
+            max_kib: config.replay_kib.unwrap_or(ReplaySettings::default().max_kib),
+            compares_validators: options.replay_validators,
+            max_pause_us: options.replay_pause_us,
+        };
+        let mode = match config.replay {
+            _ if config.forward && config.direct => PoolMode::Direct,
+            _ if config.forward => PoolMode::Forward,
+            Replay::Off => options.standby.map_or(PoolMode::Relay, PoolMode::Standby),
+            Replay::Http | Replay::Plain => PoolMode::Replay(replay),
+        };
+        let balance = match config.balance {
+            _ if options.single_writer => Balance::SingleWriter { failback: options.failback },
+            BaseBalance::RoundRobin => Balance::RoundRobin,
+            BaseBalance::Least => Balance::Least,
+            BaseBalance::Source => Balance::Source,
+        };
+
+        PoolSettings {
+            name: config.name,
+            backends: config.backends,
+            mode,
+            balance,
+            hashes_names: options.hash_by_name,
+            redispatch: !options.no_redispatch,
+            retries: options.retries,
+            sources: config.sources,
+            sources_only: options.source_only,
+            is_transparent: options.transparent,
+            sticky_us: options.sticky_us,
+            proxy_header: config.proxy_header,
+            proxy_tls: options.proxy_tls,
+            connect_timeout_us: config.connect_timeout_us,
+            queue_us: config.queue_us,
+            slow_start_us: config.slow_start_us,
+        }
     }
 }
 
@@ -136,7 +206,7 @@ impl From<StoredPool> for PoolSettings {
 /// # Errors
 /// Fails only if the serializer does.
 pub fn serialize_pools<S: Serializer>(pools: &[PoolSettings], out: S) -> Result<S::Ok, S::Error> {
-    let configs: Vec<PoolConfig> = pools.iter().cloned().map(Into::into).collect();
+    let configs: Vec<Base> = pools.iter().map(Base::of).collect();
     let options = pools.iter().map(|pool| (&pool.name, Extension::of(pool)));
     let options: BTreeMap<_, _> = options.filter(|(_, it)| !is_default(it)).collect();
     let mut map = out.serialize_map(None)?;

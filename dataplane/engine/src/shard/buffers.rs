@@ -10,7 +10,6 @@ use crate::tcp::tcb::TcbFlags;
 
 /// A shortage of buffers, which slows down the connections that hold the most.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct BufferShortage {
     /// The affected service that holds the most buffers.
     pub service: u16,

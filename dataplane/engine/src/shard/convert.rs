@@ -24,7 +24,6 @@ type Definitions = (Vec<ServiceSettings>, Vec<StoredPool>, SourceLimits);
 
 /// The reason why a shard's connections cannot continue under other settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum Misfit {
     #[error(
         "a shard has held {0} connections at once, which exceeds its new share of max_connections"

@@ -43,22 +43,6 @@ impl Shard {
         (self.forwarding.capacity() - self.forwarded_count()).min(ports / 8)
     }
 
-    /// Returns the connect timeout in microseconds, and whether there is another backend to try.
-    #[must_use]
-    pub fn prospects(&self, id: u32) -> Option<(u64, bool)> {
-        let connection = self.forwarded_view(id)?;
-        let rules = connection.rules()?;
-        Some((rules.connect_timeout_us, connection.has_next_backend(&self.pools, rules)))
-    }
-
-    /// Returns the pause in microseconds before a connection tries the backends again, or `None` if it must be reset.
-    /// `elapsed_us` is the time since its first attempt.
-    #[must_use]
-    pub fn retry_pause_us(&self, id: u32, elapsed_us: u64) -> Option<u64> {
-        let connection = self.forwarded_view(id)?;
-        connection.attempt.pause_us(connection.rules()?, elapsed_us)
-    }
-
     /// Applies events observed by the primary. Replicated like a step, but sends no packets.
     pub fn take_forward_changes(
         &mut self,
@@ -75,12 +59,6 @@ impl Shard {
     #[must_use]
     pub fn is_forwarded_to(&self, id: u32, command: &ServerOrder) -> bool {
         self.forwarded(id).is_some_and(|entry| entry.is_ended_by(command, &self.pools))
-    }
-
-    /// Returns whether a connection's service or backend has reached half of its connection limit.
-    #[must_use]
-    pub fn is_forwarded_near_a_limit(&self, id: u32) -> bool {
-        self.forwarded_view(id).is_some_and(|connection| connection.is_near_a_limit())
     }
 
     /// Returns the maximum segment size that can be forwarded to or from `addr`.

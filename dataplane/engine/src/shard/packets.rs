@@ -41,7 +41,6 @@ impl Shard {
     }
 
     /// Returns the slot of a segment's connection, or [`NO_SLOT`], and its service if it has one.
-    #[doc(hidden)]
     #[must_use]
     pub fn locate(&self, segment: &Segment<'_>) -> (u32, Option<u16>) {
         match self.slots.find(segment) {
@@ -133,7 +132,6 @@ impl Shard {
     }
 
     /// Disables header prediction, so that tests can verify that it does not affect any result.
-    #[doc(hidden)]
     pub fn take_general_way(&mut self) {
         self.shared.prediction_disabled = true;
     }

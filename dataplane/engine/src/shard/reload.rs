@@ -15,13 +15,11 @@ use crate::group::view;
 use crate::pool::IsUnchecked;
 use crate::renumbering::{PoolMap, renamed_pools};
 use crate::retired::{Needs, Plan};
-use crate::settings::{CommitRule, ConfigError, ServiceKind, Settings, SettingsBuilder};
+use crate::settings::{CommitRule, ServiceKind, Settings, SettingsBuilder};
 use crate::time::Instant;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReloadError {
-    #[error(transparent)]
-    Invalid(#[from] ConfigError),
     /// The new configuration changes something other than services, pools and limits.
     #[error("only services, pools and limits can change while connections are open")]
     Fixed,
@@ -80,7 +78,6 @@ impl Shard {
             self.config.may_become(config)?;
         }
         self.now = self.now.max(now);
-        self.options = Default::default();
         let used = self.used_backends();
 
         // The rest of the reload matches pools by name.
@@ -139,12 +136,7 @@ impl Shard {
     }
 
     /// Switches the pools, and everything that refers to them, from `old` to the current settings.
-    pub(super) fn reload_pools(
-        &mut self,
-        old: &Settings,
-        used: &UsedBackends,
-        is_unchecked: IsUnchecked<'_>,
-    ) {
+    fn reload_pools(&mut self, old: &Settings, used: &UsedBackends, is_unchecked: IsUnchecked<'_>) {
         let mut old_to_new = PoolMap::new(&old.pools, &self.config.pools);
         let removed = old_to_new.match_removed(&old.pools, &self.pools, &self.config.pools, used);
         self.relays().reload(old, &old_to_new, removed, is_unchecked);
@@ -152,12 +144,6 @@ impl Shard {
         self.group.reload_clients(&self.config, self.index, &old_to_new);
         self.group.share_pools(&self.config, &mut self.pools);
         self.group.reload(&view!(self, self.relays.queues()));
-    }
-
-    /// Replaces the configured services and pools in place, without retiring any.
-    pub(crate) fn overwrite_settings(&mut self, new: Settings) {
-        Arc::make_mut(&mut self.config).overwrite(new);
-        self.reserve();
     }
 
     /// Returns the current configuration and files, which are needed to restore a snapshot of this shard.

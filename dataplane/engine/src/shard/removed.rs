@@ -15,7 +15,6 @@ pub(super) type UsedBackends = BTreeSet<(u16, u16)>;
 
 /// A backend that a reload has removed, with or without its pool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct RemovedBackend<'a> {
     /// The indices of the pool and the backend for a [command](super::ServerOrder). They are valid
     /// only in this shard, and only until its next reload.

@@ -33,7 +33,6 @@ const IDLE_LIMIT: usize = 1 << 17;
 
 /// A client of a sticky pool, as one shard knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct StickyClient {
     pub pool: u16,
     pub addr: Addr,

@@ -6,7 +6,6 @@ use crate::snapshot::{Reader, Snapshot, SnapshotError, Writer};
 /// The negotiated properties of a TLS session. Each string is empty if its value is unknown, and has at most
 /// [`MAX_TEXT_BYTES`](Self::MAX_TEXT_BYTES) bytes. The names come from the client, so they must be escaped for display.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Details {
     pub version: Version,
     /// The cipher suite, as OpenSSL names it.

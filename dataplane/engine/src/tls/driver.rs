@@ -5,7 +5,7 @@ use crate::connections::{Scheduler, Slot, Slots, Usage};
 use crate::retired::Files;
 use crate::service::ByteStream;
 use crate::service::relay::Why;
-use crate::settings::{CommitRule, Settings, TlsSettings};
+use crate::settings::{Settings, TlsSettings};
 use crate::tcp::stream::{Event, Stream, dispatch};
 use crate::tcp::tcb::TcbFlags;
 use crate::tcp::timers::NEVER;
@@ -74,11 +74,6 @@ impl Handshakes<'_> {
         };
         if is_closed {
             self.end_handshake(id, TlsFailure::Closed);
-            return false;
-        }
-        // Only the released setters allow this combination. It could reuse a nonce after a takeover.
-        if self.config.services[usize::from(service)].commit == CommitRule::Early {
-            self.abort_handshake(id, TlsFailure::Interrupted);
             return false;
         }
         if began_at.is_none() {

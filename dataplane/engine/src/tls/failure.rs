@@ -4,7 +4,6 @@ macro_rules! failures {
     ($($(#[doc = $doc:literal])* $failure:ident = $name:literal,)*) => {
         /// Why a TLS handshake or session failed.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        #[non_exhaustive]
         pub enum TlsFailure {
             $($(#[doc = $doc])* $failure,)*
         }

@@ -28,7 +28,6 @@ pub struct HandshakeId {
 
 /// Everything that any node needs to perform the next step of a handshake.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct HandshakeRequest {
     pub id: HandshakeId,
     /// The name of the connection's service.
@@ -71,7 +70,6 @@ impl HandshakeRequest {
 
 /// The result of a [`HandshakeRequest`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct HandshakeResult {
     pub id: HandshakeId,
     /// The number of the client's bytes that all steps so far have processed.
@@ -82,7 +80,6 @@ pub struct HandshakeResult {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Outcome {
     /// More records are needed. The value lets any node repeat the handshake up to this point.
     Continue(Secret),
@@ -92,7 +89,6 @@ pub enum Outcome {
 
 /// The keys and properties of a new session.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Established {
     pub send: TrafficKeys,
     pub receive: TrafficKeys,

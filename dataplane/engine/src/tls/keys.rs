@@ -44,7 +44,6 @@ impl<T: zeroize::Zeroize> fmt::Debug for Secret<T> {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum Version {
     Tls12,
     #[default]
@@ -65,7 +64,6 @@ impl Version {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Cipher {
     Aes128Gcm,
     Aes256Gcm,
@@ -242,7 +240,6 @@ impl Snapshot for TrafficKeys {
 
 /// A key that encrypts session tickets. A shard stores it only to replicate it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct TicketKey {
     pub secret: Secret<[u8; 32]>,
     /// The shard time at which the key was added.

@@ -17,7 +17,6 @@ const EXTRA_RECORDS: u32 = 3;
 
 /// The TLS counters of a shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct TlsCounts {
     /// The number of completed handshakes, including resumed ones.
     pub handshakes: u64,

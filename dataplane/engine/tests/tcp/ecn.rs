@@ -58,7 +58,7 @@ fn assert_fills_link_without_loss(mut pair: Pair) {
     assert!(pair.link.marked > 20 && counters.ecn_reductions > 2, "{}", pair.link.marked);
     assert!(counters.ecn_reductions < 100, "{}", counters.ecn_reductions);
     assert_eq!((pair.link.lost, counters.retransmissions), (0, 0));
-    assert!(pair.client.counters().ecn_marks > 0);
+    assert!(pair.client.stats().ecn_marks > 0);
     let bytes = pair.client_info(local).map_or(0, |info| info.bytes_in);
     assert!(bytes * 8 > RATE_BPS * 6 * 8 / 10, "{bytes}");
 }

@@ -177,11 +177,9 @@ fn syn_is_forwarded_from_port_of_same_shard() {
 fn refused_connection_tries_next_backend() {
     let mut harness = Harness::new(config(3));
     let mut backends = Vec::new();
-    for left in (0..3).rev() {
+    for _ in 0..3 {
         backends.push(harness.syn(0).expect("the SYN must be forwarded").0.local.addr);
-        let id = harness.id(0);
-        assert_eq!(harness.shard.prospects(id).expect("the connection must exist").1, left > 0);
-        harness.apply_change(id, ForwardChange::Refused);
+        harness.apply_change(harness.id(0), ForwardChange::Refused);
     }
     backends.sort_unstable();
     assert_eq!(backends, [addr(1), addr(2), addr(3)]);

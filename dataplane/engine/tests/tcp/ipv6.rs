@@ -1,7 +1,7 @@
 //! Tests of IPv6-specific behavior, and that all other behavior matches IPv4.
 
 use engine::addr::Endpoint;
-use engine::settings::{ConfigError, SettingsError};
+use engine::settings::SettingsError;
 use engine::shard::ConnectError;
 use engine::time::Instant;
 use engine::wire::ipv6;
@@ -73,10 +73,7 @@ fn ipv6_requires_mtu_of_1280() {
     assert_eq!(validate("10.0.0.1", 576), Ok(()));
     assert_eq!(validate("fd77::1", 1280), Ok(()));
     let refused = validate("fd77::1", 1279);
-    assert!(
-        matches!(refused, Err(SettingsError::Invalid(ConfigError::OutOfRange { value: 1279, .. }))),
-        "{refused:?}"
-    );
+    assert!(matches!(refused, Err(SettingsError::OutOfRange { value: 1279, .. })), "{refused:?}");
 }
 
 /// Returns a pair with a download, an upload and an echo connection on a link that drops and reorders packets.

@@ -1,8 +1,8 @@
-//! Tests of changing the settings of an application's connections while they are open.
+//! Tests of the settings of an application's connections.
 
 use engine::service::ByteStream;
 use engine::settings::{ServiceKind, ServiceSettings, SettingsBuilder};
-use engine::shard::{ConnectionId, ReconfigureError, Shard};
+use engine::shard::{ConnectionId, Shard};
 use engine::time::Instant;
 
 use crate::support::{Recorder, client, config, parse, parse_all, server, shard};
@@ -31,33 +31,6 @@ fn connected(ours: SettingsBuilder) -> (Shard, ConnectionId) {
         local_shard.step(now, &parse_all(&back.packets), &mut out);
     }
     (local_shard, id)
-}
-
-#[test]
-fn assign_moves_connection_memory_to_new_service() {
-    let (mut local_shard, id) = connected(app_config(vec![external(0)]));
-    let mut nagle = external(0);
-    nagle.nagle = true;
-    let more = app_config(vec![external(0), nagle]).build().unwrap();
-    assert_eq!(local_shard.extend_settings(more), Ok(()));
-    local_shard.stream(id).expect("the connection must exist").write(&[1; 10_000]);
-    let held = local_shard.blocks_of(0);
-    assert!(held > 0);
-    assert!(local_shard.assign(id, 1));
-    assert_eq!((local_shard.blocks_of(0), local_shard.blocks_of(1)), (0, held));
-    local_shard.stream(id).expect("the connection must exist").abort();
-    local_shard.flush(&mut Recorder::default());
-    assert_eq!((local_shard.blocks_of(1), local_shard.connection_info(id)), (0, None));
-    assert!(!local_shard.assign(id, 0), "a removed connection must not be assignable");
-}
-
-#[test]
-fn incompatible_configuration_is_rejected() {
-    let mut local_shard = shard(app_config(vec![external(0), external(9)]));
-    let fewer = app_config(vec![external(0)]).build().unwrap();
-    assert_eq!(local_shard.extend_settings(fewer), Err(ReconfigureError::ServiceGone(1)));
-    let larger = app_config(vec![external(0), external(9)]).with(|it| it.max_connections = 7);
-    assert_eq!(local_shard.extend_settings(larger.build().unwrap()), Err(ReconfigureError::Memory));
 }
 
 #[test]

@@ -24,11 +24,12 @@ fn small() -> SettingsBuilder {
     })
 }
 
-/// Restores a shard in batches of `batch_size` connections.
-fn restored(config: SettingsBuilder, bytes: &[u8], batch_size: u32) -> Shard {
+/// Restores a shard in steps of about `budget_bytes`.
+fn restored(config: SettingsBuilder, bytes: &[u8], budget_bytes: usize) -> Shard {
     let begun = Restoring::begin_with(config.build().unwrap(), content(), bytes);
     let mut shard = begun.expect("a saved shard must be restorable");
-    while shard.advance(bytes, batch_size).expect("a saved shard must be restorable") {}
+    let mut slices = [bytes.to_vec()].into();
+    while shard.restore_slice(&mut slices, budget_bytes).expect("the slice must be valid") {}
     shard.finish(bytes).expect("a saved shard must be restorable")
 }
 
@@ -48,11 +49,11 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 
     #[test]
-    fn restored_shard_has_same_state_and_behavior(seed: u64, at_us in 0_u64..1_500_000, batch_size in 1_u32..5) {
+    fn restored_shard_has_same_state_and_behavior(seed: u64, at_us in 0_u64..1_500_000, budget_bytes in 0_usize..2000) {
         let mut pair = busy(seed);
         pair.run(at_us);
         let bytes = saved(&pair.server);
-        let copy = restored(small(), &bytes, batch_size);
+        let copy = restored(small(), &bytes, budget_bytes);
         prop_assert!(saved(&copy) == bytes, "the restored shard must produce an identical snapshot");
         // The copy replaces the original shard, while an identical second run keeps the original.
         let mut twin = busy(seed);

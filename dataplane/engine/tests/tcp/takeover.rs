@@ -64,7 +64,7 @@ fn upload_resumes_after_takeover() {
         pair.server_info(local).is_some_and(|info| info.bytes_in > before + (1 << 20))
     }));
     // The kick acknowledged new data, so the client detected the loss without waiting for its RTO.
-    assert_eq!(pair.client.counters().timeouts, 0);
+    assert_eq!(pair.client.stats().timeouts, 0);
 }
 
 #[test]

@@ -46,7 +46,7 @@ fn download_over_a_good_link_never_retransmits() {
 fn upload_over_a_good_link_never_retransmits() {
     let mut pair = Pair::new(config(), Quality::perfect(1000), 1);
     let us = upload(&mut pair, MB, 2_000_000);
-    assert_eq!(pair.client.counters().retransmissions, 0);
+    assert_eq!(pair.client.stats().retransmissions, 0);
     assert!(us < 100_000, "1 MB took {us} us at an RTT of 2 ms");
 }
 

@@ -219,7 +219,6 @@ impl Client {
                 assert!(failure != TlsFailure::Interrupted || result.output.is_empty());
                 Some(Err(failure))
             }
-            _ => unreachable!(),
         }
     }
 

@@ -10,7 +10,6 @@ use super::{Cert, ClientTrust, usage};
 use crate::certificate::expiry_warning;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum TrustKind {
     Ca,
     Crl,
@@ -18,7 +17,6 @@ pub enum TrustKind {
 
 /// The time after which a CA or a revocation list causes its clients to be refused.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub struct Expiry {
     pub kind: TrustKind,
     /// The distinguished name of the CA.

@@ -4,7 +4,6 @@ macro_rules! causes {
     ($($(#[doc = $doc:literal])* $cause:ident = $name:literal,)*) => {
         /// The method, header field, limit or failure that made a client `uncovered`, `diverged` or `unprotected`.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        #[non_exhaustive]
         pub enum ReplayCause {
             $($(#[doc = $doc])* $cause,)*
             /// The backend has refused a connection, so it may have restarted. This is only a cause of staleness.

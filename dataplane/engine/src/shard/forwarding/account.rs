@@ -5,7 +5,6 @@
 use super::super::Shard;
 use crate::addr::Flow;
 use crate::forwarded::{Account, ForwardReport, Forwarded};
-use crate::seq::SeqNumber;
 use crate::time::Instant;
 
 /// Details of a forwarded connection, for connection listings.
@@ -56,12 +55,6 @@ impl Shard {
                 backend.bytes_from = backend.bytes_from.saturating_add(bytes_out);
             }
         }
-    }
-
-    /// Returns the last reported ACK numbers of the client and the backend, or zeros if they are unknown.
-    #[must_use]
-    pub fn forwarded_acked(&self, id: u32) -> [SeqNumber; 2] {
-        self.forwarding.account(id).sum.acked
     }
 
     /// Returns the sum of all traffic reports for a connection.

@@ -39,14 +39,12 @@ impl ForwardedView<'_> {
     }
 
     /// Returns whether the connection's backend may receive new clients.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_available_backend(&self) -> bool {
         self.connection.has_available_backend(&self.shard.pools)
     }
 
     /// Returns whether the pool is sticky, so that a new connection would get the same backend.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_sticky(&self) -> bool {
         let pool = self.shard.config.pools.get(usize::from(self.connection.pool));
@@ -54,7 +52,6 @@ impl ForwardedView<'_> {
     }
 
     /// Returns whether [`ForwardChange::Established`] would make this connection count again once it has been closed.
-    #[doc(hidden)]
     #[must_use]
     pub fn can_reopen(&self) -> bool {
         self.connection.can_reopen(&self.shard.pools)
@@ -145,7 +142,7 @@ impl ForwardedView<'_> {
         limits.into_iter().flatten()
     }
 
-    pub(super) fn rules(&self) -> Option<RetryRules> {
+    fn rules(&self) -> Option<RetryRules> {
         self.retry_rules(&self.shard.config, &self.shard.files)
     }
 }

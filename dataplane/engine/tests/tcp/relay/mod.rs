@@ -121,11 +121,7 @@ fn pools_may_change_while_connections_use_them() {
     config.pools.push(relay_config(2).pools.remove(0));
     config.pools[1].name = "more".to_owned();
     config.services.push(ServiceSettings::new("new", FRONT + 1, ServiceKind::Relay { pool: 1 }));
-    for shard in [&mut net.relay, &mut net.backup] {
-        shard
-            .extend_settings(config.clone().build().unwrap())
-            .expect("the new configuration must keep all services");
-    }
+    net.reload(config);
     (0..5).for_each(|_| assert!(net.begin(Exchange { up: 10, ..Exchange::default() }) > 0));
     finish(&mut net, 10_000_000);
     assert_eq!(net.relay.pools().map(|counts| counts.opened).collect::<Vec<_>>(), [6, 0]);

@@ -33,7 +33,6 @@ use crate::tcp::tcb::TcbFlags;
 
 /// The standby state of a client connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Protection {
     /// The connection has two backends, and would survive the loss of either.
     Protected,
@@ -61,7 +60,6 @@ impl Protection {
 
 /// The number of open client connections in each [`Protection`] state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct StandbyCounts {
     pub protected: u32,
     pub unprotected: u32,

@@ -24,7 +24,6 @@ pub struct Staleness {
 
 /// A shard's record of one backend of a stateful pool.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct BackendMark {
     pub pool: u16,
     pub backend: u16,
