@@ -12,7 +12,7 @@ use engine::settings::{
     SettingsBuilder,
 };
 use engine::shard::{
-    Arrival, ForwardChange, ForwardReport, NO_SLOT, ServerChange, ServerOrder, Shard,
+    Arrival, BackendChange, BackendUpdate, ForwardChange, ForwardReport, NO_SLOT, Shard,
 };
 use engine::wire::tcp::{Flags, Options};
 
@@ -82,11 +82,20 @@ pub fn syn(number: u8) -> Segment {
 
 /// Decodes `bits` into a backend command.
 #[must_use]
-pub fn backend_command(bits: u8) -> ServerOrder {
-    let changes =
-        [ServerChange::Down, ServerChange::Up, ServerChange::Weight(0), ServerChange::Weight(3)];
-    let (pool, server) = ((bits & 3).into(), (bits >> 2 & 1).into());
-    ServerOrder { pool, server, change: changes[usize::from(bits >> 3 & 3)], ends: bits & 32 != 0 }
+pub fn backend_command(bits: u8) -> BackendUpdate {
+    let changes = [
+        BackendChange::Down,
+        BackendChange::Up,
+        BackendChange::Weight(0),
+        BackendChange::Weight(3),
+    ];
+    let (pool, backend) = ((bits & 3).into(), (bits >> 2 & 1).into());
+    BackendUpdate {
+        pool,
+        backend,
+        change: changes[usize::from(bits >> 3 & 3)],
+        ends: bits & 32 != 0,
+    }
 }
 
 /// Builds the settings of a small shard that serves [`VIP`].
@@ -105,7 +114,7 @@ static CONFIG: LazyLock<Arc<Settings>> =
 /// Returns a snapshot with one connection in the state after each [`ForwardChange`].
 #[must_use]
 pub fn snapshot() -> Vec<u8> {
-    let mut shard = Shard::with_settings(0, Arc::clone(&CONFIG), Arc::default());
+    let mut shard = Shard::new(0, Arc::clone(&CONFIG), Arc::default());
     (0..8).for_each(|number| act(&mut shard, [8, number]));
     (0..8).for_each(|number| act(&mut shard, [number, number]));
     save(&shard)
@@ -119,14 +128,14 @@ pub fn restore_and_run(snapshot: &[u8], encoded: &[u8]) {
 
 /// Restores a shard, unless the snapshot is rejected, and calls `run` on it. The shard must stay restorable.
 pub(crate) fn with_restored(config: &Arc<Settings>, snapshot: &[u8], run: impl FnOnce(&mut Shard)) {
-    if let Ok(mut shard) = Shard::restore_with(Arc::clone(config), Arc::default(), snapshot) {
+    if let Ok(mut shard) = Shard::restore(Arc::clone(config), Arc::default(), snapshot) {
         run(&mut shard);
         assert_restorable(&shard, config);
     }
 }
 
 pub(crate) fn assert_restorable(shard: &Shard, config: &Arc<Settings>) {
-    match Shard::restore_with(Arc::clone(config), Arc::default(), &save(shard)) {
+    match Shard::restore(Arc::clone(config), Arc::default(), &save(shard)) {
         Ok(twin) => assert_eq!(twin.full_digest(), shard.full_digest()),
         Err(error) => {
             assert!(
@@ -152,14 +161,14 @@ fn act(shard: &mut Shard, [kind, selector]: [u8; 2]) {
             let arrival = Arrival { packet: &syn(selector).to_bytes(), slot: NO_SLOT };
             shard.step_packets(now, [arrival].into_iter(), egress).expect("the SYN is well-formed");
         }
-        9 => shard.take_order(now, &backend_command(selector), egress),
+        9 => shard.update_backend(now, &backend_command(selector), egress),
         10 => {
             let report = ForwardReport { bytes_in: selector.into(), ..ForwardReport::default() };
-            shard.take_forward_reports(now, [(id, report)].into_iter());
+            shard.apply_forward_reports(now, [(id, report)].into_iter());
         }
         number => {
             let change = ForwardChange::from_number(number).map(|change| (id, change));
-            shard.take_forward_changes(now, change.into_iter());
+            shard.apply_forward_changes(now, change.into_iter());
         }
     }
     assert_eq!(shard.check(), Ok(()));

@@ -98,7 +98,9 @@ fn drain(state: &mut ServiceState, stream: &mut Stream, memory: usize) {
 fn save_and_restore(state: &ServiceState) -> ServiceState {
     let mut bytes = Vec::new();
     state.save(&mut Writer::new(&mut bytes));
-    let restored = ServiceState::restore(&mut Reader::new(&bytes), &CONTENT);
+    let restored = ServiceState::restore(&mut Reader::new(&bytes), |file, offset, len| {
+        CONTENT.has(file, offset, len)
+    });
     let restored = restored.expect("a fresh snapshot should be restorable");
     assert_eq!(restored, *state);
     restored

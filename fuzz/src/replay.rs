@@ -75,7 +75,7 @@ static CONFIG: LazyLock<Arc<Settings>> = LazyLock::new(|| {
 
 #[must_use]
 pub fn snapshot() -> Vec<u8> {
-    let mut shard = Shard::with_settings(0, Arc::clone(&CONFIG), Arc::default());
+    let mut shard = Shard::new(0, Arc::clone(&CONFIG), Arc::default());
     for kind in [SYN, DATA] {
         (0..CLIENTS).for_each(|client| act(&mut shard, kind, 2 * client, &[]));
     }
@@ -109,7 +109,7 @@ pub(crate) fn act_on(
     let egress = &mut CountingEgress::default();
     match (kind, flow) {
         (WAIT, _) => shard.step(shard.now().plus_us(u64::from(peer) * 100_000), &[], egress),
-        (COMMAND, _) => shard.take_order(shard.now(), &backend_command(peer), egress),
+        (COMMAND, _) => shard.update_backend(shard.now(), &backend_command(peer), egress),
         (_, Some(flow)) => {
             let flags = [Flags::ACK, Flags::FIN | Flags::ACK, Flags::RST, Flags::SYN];
             send(shard, flow, flags[usize::from(kind)], payload);
@@ -130,7 +130,7 @@ fn flow_of(shard: &Shard, peer: u8) -> Option<Flow> {
         return Some(flow);
     }
     let id = shard.connections(0).find(|info| info.flow == flow)?.id;
-    Some(shard.server_leg(ConnectionId(id))?.flow)
+    Some(shard.backend_leg(ConnectionId(id))?.flow)
 }
 
 /// Sends a peer's next in-order segment, which acknowledges everything.
@@ -162,8 +162,7 @@ mod tests {
 
     /// Returns a client's replay coverage after `actions`, and the number of bytes sent to it during them.
     fn run_from_version_10(peer: u8, actions: &[(u8, u8, &str)]) -> (Option<Coverage>, u32) {
-        let mut shard =
-            Shard::restore_with(Arc::clone(&CONFIG), Arc::default(), VERSION_10).unwrap();
+        let mut shard = Shard::restore(Arc::clone(&CONFIG), Arc::default(), VERSION_10).unwrap();
         assert_restorable(&shard, &CONFIG);
         let flow = flow_of(&shard, peer).unwrap();
         let id = ConnectionId(shard.connections(0).find(|info| info.flow == flow).unwrap().id);

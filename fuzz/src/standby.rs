@@ -66,7 +66,7 @@ static CONFIG: LazyLock<Arc<Settings>> = LazyLock::new(|| {
 
 #[must_use]
 pub fn snapshot() -> Vec<u8> {
-    let mut shard = Shard::with_settings(0, Arc::clone(&CONFIG), Arc::default());
+    let mut shard = Shard::new(0, Arc::clone(&CONFIG), Arc::default());
     for client in 0..CLIENTS {
         [SYN, DATA].into_iter().for_each(|kind| act(&mut shard, kind, 3 * client, &[]));
     }

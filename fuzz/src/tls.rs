@@ -90,7 +90,7 @@ static CONFIG: LazyLock<Arc<Settings>> = LazyLock::new(|| {
 
 /// The snapshot, and the state of the clients at that point.
 static PREPARED: LazyLock<(Vec<u8>, Vec<Client>)> = LazyLock::new(|| {
-    let mut shard = Shard::with_settings(0, Arc::clone(&CONFIG), Arc::default());
+    let mut shard = Shard::new(0, Arc::clone(&CONFIG), Arc::default());
     let mut clients = vec![Client { sealer: Sealer::new(0), unsent: Vec::new() }; CLIENTS.into()];
     let opening = (0..CLIENTS).flat_map(|client| [(SYN, client, ""), (ACK, client, "")]);
     for (kind, client, text) in opening.chain(BEFORE.iter().copied()) {

@@ -100,7 +100,7 @@ impl Session {
     fn establish(sealer: Sealer) -> Session {
         let outcome = Outcome::established(sealer.keys(), sealer.keys(), Details::default());
         let mut session = Session {
-            shard: Shard::with_settings(0, Arc::clone(&CONFIG), Arc::default()),
+            shard: Shard::new(0, Arc::clone(&CONFIG), Arc::default()),
             sealer,
             stream: HELLO.into(),
             sent: 0,

@@ -72,7 +72,7 @@ pub fn builtin() -> Vec<Profile> {
 
 /// Returns the name of the built-in profile for a PCI NIC, if any. Other NICs can be used through their kernel
 /// interface with the `packet_socket` profile.
-pub fn for_card(id: PciId) -> Option<&'static str> {
+pub fn for_nic(id: PciId) -> Option<&'static str> {
     names().find(|name| load(name, None).is_ok_and(|profile| profile.pci_ids.contains(&id)))
 }
 

@@ -5,13 +5,13 @@
 //! `profiles/base/`. An operator's file can override individual keys ([`load`]). This crate contains only data, so that
 //! any crate can depend on it. It must never access a device, a clock or DPDK.
 //!
-//! Start reading at [`Profile`]. [`for_card`] finds the profile for a PCI device.
+//! Start reading at [`Profile`]. [`for_nic`] finds the profile for a PCI device.
 
 mod builtin;
 mod pci;
 mod profile;
 
-pub use builtin::{ProfileError, builtin, for_card, load, load_text, load_with_warnings, names};
+pub use builtin::{ProfileError, builtin, for_nic, load, load_text, load_with_warnings, names};
 pub use pci::{NotAPciId, PciId};
 pub use profile::{
     Attach, Device, Eal, Frames, Idle, IdleStrategy, LongSegments, Mempool, Offloads,

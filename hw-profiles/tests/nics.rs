@@ -8,7 +8,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use hw_profiles::{Offloads, PciId, Profile, builtin, for_card, load};
+use hw_profiles::{Offloads, PciId, Profile, builtin, for_nic, load};
 
 /// A driver's limits. Limits that depend on the NIC model are set to the maximum value.
 struct Limits {
@@ -112,7 +112,7 @@ fn each_pci_id_has_one_profile() {
         ("1af4:1041", Some("virtio")),
         ("10ec:8168", None),
     ] {
-        assert_eq!(for_card(id.parse().unwrap()), name, "{id}");
+        assert_eq!(for_nic(id.parse().unwrap()), name, "{id}");
     }
 }
 

@@ -60,8 +60,8 @@ fn write(ended: &ConnectionEnd, names: &Names) {
     let client = ended.behind.unwrap_or(ended.flow.remote);
     let proxy = ended.behind.map(|_| tracing::field::display(ended.flow.remote));
     let backend =
-        ended.server.map(|indices| ended.removed_backend().unwrap_or(names.backend(indices)));
-    let waited_ms = ended.server.map(|_| ended.waited_ms);
+        ended.backend.map(|indices| ended.removed_backend().unwrap_or(names.backend(indices)));
+    let waited_ms = ended.backend.map(|_| ended.waited_ms);
     let (bytes_in, bytes_out) = (ended.bytes_in, ended.bytes_out);
     info!(
         target: "connection",

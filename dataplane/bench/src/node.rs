@@ -111,7 +111,7 @@ impl Engine {
     /// Creates a shard with capacity for `connections` connections.
     #[must_use]
     pub fn new(connections: u32) -> Engine {
-        let shard = Shard::with_settings(
+        let shard = Shard::new(
             0,
             shard_config(connections, 1).build().expect("the settings should be valid"),
             content(),

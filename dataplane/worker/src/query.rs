@@ -14,8 +14,8 @@ use engine::network::Network;
 use engine::pool::{BackendCounts, PoolCounts};
 use engine::settings::BackendConfig;
 use engine::shard::{
-    ConnectionInfo, Coverage, ForwardedInfo, MemoryUse, Misfit, Protection, ReplayCause,
-    ServerOrder, Staleness, StandbyCounts,
+    BackendUpdate, ConnectionInfo, Coverage, ForwardedInfo, MemoryUse, Misfit, Protection,
+    ReplayCause, Staleness, StandbyCounts,
 };
 use engine::tcp::State;
 use engine::tls::{Details, TlsCounts};
@@ -60,7 +60,7 @@ pub enum Query {
     /// Checks whether the connections could continue with these settings after a switchover.
     Misfit(Arc<LoadedSettings>, Sender<Option<Misfit>>),
     /// An operator command for a relay backend. The response is true if the worker is active and will execute it.
-    Backend(ServerOrder, Sender<bool>),
+    Backend(BackendUpdate, Sender<bool>),
     /// Like [`Query::Backend`], for a backend that a reload has removed.
     RemovedBackend(Arc<RemovedCommand>, Sender<bool>),
     /// Declares a backend, given by pool and index, up to date. The response is the value that the shards will reach,

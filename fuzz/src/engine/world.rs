@@ -62,7 +62,7 @@ impl World {
     #[must_use]
     pub fn new(variant: u8) -> World {
         let config = setup::config(variant).build().expect("the settings should be valid");
-        let shard = || Shard::with_settings(0, Arc::clone(&config), setup::content());
+        let shard = || Shard::new(0, Arc::clone(&config), setup::content());
         let mut world = World::from_shards(Arc::clone(&config), shard(), shard());
         world.validates = true;
         world
@@ -73,7 +73,7 @@ impl World {
     #[must_use]
     pub fn restored(variant: u8, snapshot: &[u8]) -> Option<World> {
         let config = setup::config(variant).build().expect("the settings should be valid");
-        let shard = || Shard::restore_with(Arc::clone(&config), setup::content(), snapshot).ok();
+        let shard = || Shard::restore(Arc::clone(&config), setup::content(), snapshot).ok();
         Some(World::from_shards(Arc::clone(&config), shard()?, shard()?))
     }
 
@@ -192,7 +192,7 @@ impl World {
 
     fn icmp_error(&mut self, action: &Action) {
         let error = &self.peer(action).icmp(action);
-        assert_eq!(self.shard.heeds(error), self.twin.heeds(error));
+        assert_eq!(self.shard.accepts_error(error), self.twin.accepts_error(error));
         let (mut sent, mut counted) = (Recorder::default(), CountingEgress::default());
         self.shard.icmp_error(self.now, error, &mut sent);
         self.twin.icmp_error(self.now, error, &mut counted);
@@ -243,7 +243,7 @@ impl World {
     /// Replaces the twin with a shard restored from the current snapshot, and asserts that the state is identical.
     fn replace_twin(&mut self) {
         let bytes = self.save();
-        let restored = Shard::restore_with(Arc::clone(&self.config), setup::content(), &bytes);
+        let restored = Shard::restore(Arc::clone(&self.config), setup::content(), &bytes);
         if !self.validates && restored.as_ref().is_err_and(crate::snapshot::is_counter_overflow) {
             return;
         }

@@ -70,7 +70,7 @@ impl EngineHost {
         if settings.ecn {
             config.tcp.ecn = Ecn::Ask;
         }
-        let shard = Shard::with_settings(
+        let shard = Shard::new(
             0,
             config.build().expect("the settings should be valid"),
             Arc::new(Content::default()),

@@ -69,7 +69,7 @@ impl Kernel {
         }
         let mut connections = 0;
         for shard in shards {
-            for id in 0..shard.forwarded_places().0 as u32 {
+            for id in 0..shard.forwarded_entries().0 as u32 {
                 let Some(connection) = shard.forwarded(id) else { continue };
                 let total = shard.forwarded_total(id);
                 // A terminated connection stays in its shard only to be reset.

@@ -21,7 +21,7 @@ use std::sync::Arc;
 use contract::{Directive, Incarnation, Link, MAX_GROUPS, Role};
 use controlplane::{AnyRegister, History, Node, View};
 use crossbeam::channel::{Receiver, Sender, TryRecvError, bounded, unbounded};
-use engine::shard::{ServerOrder, ServiceUse, Shard};
+use engine::shard::{BackendUpdate, ServiceUse, Shard};
 use engine::wire::ethernet::Mac;
 use handshake::Acceptor;
 use worker::checks::CommandJob;
@@ -276,7 +276,7 @@ impl Process {
     }
 
     /// Sends an operator's backend command to all workers.
-    pub fn backend_command(&self, command: ServerOrder) {
+    pub fn backend_command(&self, command: BackendUpdate) {
         for worker in &self.queries {
             // The response is not needed.
             let (response, _) = bounded(1);

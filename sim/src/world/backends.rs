@@ -15,7 +15,7 @@ mod writer;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use engine::shard::{ServerChange, ServerOrder};
+use engine::shard::{BackendChange, BackendUpdate};
 
 use super::{CheckResult, World};
 use crate::check::segment::AddrPort;
@@ -187,10 +187,10 @@ impl World {
     /// Sends an operator's backend command to all active primaries.
     pub(super) fn backend_command(&mut self, backend: usize, weight: u16, ends: bool) {
         let processes = self.nodes.iter().filter_map(|node| node.process.as_ref());
-        let change = ServerChange::Weight(weight);
+        let change = BackendChange::Weight(weight);
         let pool = self.plan.backends[backend].pool;
         let index = backend - self.plan.backends_of(pool).start;
-        let command = ServerOrder { pool: pool as u16, server: index as u16, change, ends };
+        let command = BackendUpdate { pool: pool as u16, backend: index as u16, change, ends };
         let serving: Vec<_> = processes
             .filter(|process| self.plan.groups().any(|group| process.serves(group)))
             .collect();

@@ -46,11 +46,11 @@ pub fn forwarded_row(shard: u16, listed: &ListedForwarded, cluster: &Cluster) ->
     let backend = BackendLeg {
         name: removed_backend
             .clone()
-            .or_else(|| backend_name(info.server_place, cluster))
-            .unwrap_or_else(|| info.server.remote.to_string()),
+            .or_else(|| backend_name(info.backend_indices, cluster))
+            .unwrap_or_else(|| info.backend.remote.to_string()),
         state: state(*tcp_state),
-        local: socket_address(&info.server.local),
-        remote: socket_address(&info.server.remote),
+        local: socket_address(&info.backend.local),
+        remote: socket_address(&info.backend.remote),
         stats: ConnStats { bytes_in: bytes_out, bytes_out: bytes_in, ..stats.clone() },
     };
     ConnRow {

@@ -7,7 +7,7 @@ use config::Cluster;
 use domain::base::Rtype;
 use engine::{
     addr::Addr,
-    shard::{ServerChange, ServerOrder},
+    shard::{BackendChange, BackendUpdate},
 };
 use worker::query::ShardSummary;
 
@@ -63,9 +63,9 @@ impl NameGroup {
     }
 
     /// Builds the command that sets or clears the address of the backend at `index`.
-    pub fn address_command(&self, index: usize, address: Option<Addr>) -> ServerOrder {
-        let change = ServerChange::Address(address.unwrap_or(Addr::UNSPECIFIED_IPV4));
-        ServerOrder { pool: self.pool, server: self.first + index as u16, change, ends: false }
+    pub fn address_command(&self, index: usize, address: Option<Addr>) -> BackendUpdate {
+        let change = BackendChange::Address(address.unwrap_or(Addr::UNSPECIFIED_IPV4));
+        BackendUpdate { pool: self.pool, backend: self.first + index as u16, change, ends: false }
     }
 }
 

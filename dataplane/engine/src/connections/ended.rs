@@ -26,7 +26,7 @@ pub struct ConnectionEnd {
     pub behind: Option<Endpoint>,
     pub service: u16,
     /// For a relay, the indices of the pool and of the last backend tried.
-    pub server: Option<(u16, u16)>,
+    pub backend: Option<(u16, u16)>,
     pub(crate) removed_label: Option<ArrayString<MAX_LABEL_BYTES>>,
     pub bytes_in: u64,
     pub bytes_out: u64,
@@ -55,7 +55,7 @@ impl ConnectionEnd {
     }
 
     /// Returns `POOL/BACKEND`, truncated to 128 bytes, if a reload has removed the backend. The indices
-    /// in [`server`](Self::server) are then outside the configuration.
+    /// in [`backend`](Self::backend) are then outside the configuration.
     #[must_use]
     pub fn removed_backend(&self) -> Option<&str> {
         self.removed_label.as_deref()
@@ -75,7 +75,7 @@ impl ConnectionEnd {
             flow,
             service,
             behind: None,
-            server: None,
+            backend: None,
             removed_label: None,
             bytes_in: 0,
             bytes_out: 0,
@@ -169,7 +169,7 @@ pub(crate) fn end(tcb: &Tcb, now: Instant, config: &Settings) -> Option<End> {
 
 /// Returns the reason that the connection log gives for the end of a client's TCP connection.
 pub(crate) fn close_reason(tcb: &Tcb, now: Instant, config: &Settings) -> Why {
-    // Few clients wait for the server's `close_notify` (RFC 8446 6.1), so their kernels respond to it with a RST.
+    // Few clients wait for the backend's `close_notify` (RFC 8446 6.1), so their kernels respond to it with a RST.
     let has_closed =
         tcb.has(TcbFlags::INPUT_ENDED) || tcb.has(TcbFlags::TLS) && tcb.has(TcbFlags::CLOSING);
     match end(tcb, now, config) {

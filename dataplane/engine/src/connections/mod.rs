@@ -164,7 +164,7 @@ impl Connections<'_> {
         let (config, files) = (self.config, &*self.files);
         let mut tcb = crate::tcp::save::restore(config, files, self.shared, input)?;
         let has = |file, offset, len| files.contain_range(tcb.service, file, offset, len);
-        let service = ServiceState::restore_with(input, has)?;
+        let service = ServiceState::restore(input, has)?;
         if !service.is_of(&config.services[usize::from(tcb.service)].kind) {
             return Err(input.invalid("service kind", tcb.service.into()));
         }

@@ -227,7 +227,7 @@ impl Slots {
     pub fn restore_caches(&mut self, input: &mut Reader<'_>) -> Result<(), SnapshotError> {
         while input.remaining() > 0 {
             let id = input.u32("cache slot")?;
-            let full = ServiceState::restore_with(input, |_, _, _| false)?;
+            let full = ServiceState::restore(input, |_, _, _| false)?;
             let slot =
                 self.get_mut(id).filter(|it| full.without_cache().as_ref() == Some(&it.service));
             slot.ok_or_else(|| input.invalid("cache slot", id.into()))?.service = full;

@@ -207,7 +207,7 @@ impl ForwardContext<'_> {
         let ended_at = if old.closed { active_at } else { self.base.now };
         let lasted_us = ended_at.as_micros().saturating_sub(opened_us);
         let ended = ConnectionEnd {
-            server: Some((old.pool, old.index)).filter(|_| old.index != REMOVED),
+            backend: Some((old.pool, old.index)).filter(|_| old.index != REMOVED),
             bytes_in,
             bytes_out,
             lasted_us,

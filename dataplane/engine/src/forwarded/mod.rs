@@ -40,7 +40,7 @@ use arrayvec::ArrayVec;
 use crate::addr::Flow;
 use crate::group::PoolUpdate;
 use crate::pool::{Attempt, Pool, RetryRules};
-use crate::relay::ServerOrder;
+use crate::relay::BackendUpdate;
 use crate::retired::Files;
 use crate::seq::SeqNumber;
 use crate::service::relay::Why;
@@ -55,7 +55,7 @@ pub(crate) const REMOVED: u16 = u16::MAX;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Forwarded {
     pub client: Flow,
-    pub server: Flow,
+    pub backend: Flow,
     pub(crate) service: u16,
     pub(crate) pool: u16,
     /// Index of the current backend.
@@ -71,7 +71,7 @@ pub struct Forwarded {
     /// Whether the connection has ended, or is direct and its client has sent a FIN. A closed connection does not count
     /// against any limit, but its packets are still forwarded.
     pub(crate) closed: bool,
-    /// Whether the backend responds directly to the client (direct server return).
+    /// Whether the backend responds directly to the client (direct backend return).
     pub(crate) direct: bool,
     /// The version of the PROXY header that the backend has yet to acknowledge, if any.
     pub(crate) header: ProxyHeader,
@@ -113,7 +113,7 @@ impl Forwarded {
         self.closed
     }
 
-    /// Returns whether the backend responds directly to the client. If so, [`server`](Self::server) is a flow from the
+    /// Returns whether the backend responds directly to the client. If so, [`backend`](Self::backend) is a flow from the
     /// client to the backend's own address, which determines the next hop.
     #[inline(always)]
     #[must_use]
@@ -124,27 +124,27 @@ impl Forwarded {
     /// Returns whether the backend sees the client's address, and replies through a VIP.
     #[must_use]
     pub fn is_transparent(&self) -> bool {
-        !self.direct && self.server.local.addr == self.client.remote.addr
+        !self.direct && self.backend.local.addr == self.client.remote.addr
     }
 
     /// Returns the endpoints of packets sent to the backend.
     #[must_use]
-    pub fn ends_at_server(&self) -> Flow {
+    pub fn flow_at_backend(&self) -> Flow {
         match self.direct {
             true => Flow { local: self.client.remote, remote: self.client.local },
-            false => self.server,
+            false => self.backend,
         }
     }
 
     /// Returns the connection's flow table entries. A direct connection has only the client-side entry.
     pub(crate) fn flow_entries(&self, id: u32) -> impl Iterator<Item = (u32, Flow)> {
-        let both = [(2 * id, self.client), (2 * id + 1, self.server)];
+        let both = [(2 * id, self.client), (2 * id + 1, self.backend)];
         both.into_iter().take(if self.direct { 1 } else { 2 })
     }
 
     pub(crate) fn save(&self, out: &mut Writer<'_>) {
         out.flow(&self.client);
-        out.flow(&self.server);
+        out.flow(&self.backend);
         for index in [self.service, self.pool, self.index, self.attempt.first] {
             out.u16(index);
         }
@@ -157,7 +157,7 @@ impl Forwarded {
     pub(crate) fn restore(input: &mut Reader<'_>) -> Result<Forwarded, SnapshotError> {
         Ok(Forwarded {
             client: input.flow("forwarded connection client flow")?,
-            server: input.flow("forwarded connection backend flow")?,
+            backend: input.flow("forwarded connection backend flow")?,
             service: input.u16("forwarded connection service index")?,
             pool: input.u16("forwarded connection pool index")?,
             index: input.u16("forwarded connection backend index")?,
@@ -181,7 +181,7 @@ impl Forwarded {
     }
 
     pub(crate) fn is_valid(&self, config: &Settings) -> bool {
-        let Forwarded { client, server: backend, service, .. } = *self;
+        let Forwarded { client, backend, service, .. } = *self;
         let endpoints = [client.remote, backend.local, backend.remote];
         endpoints.iter().all(|endpoint| endpoint.addr.is_same_version(&client.local.addr))
             && (service == REMOVED || usize::from(service) < config.services.len())
@@ -203,7 +203,7 @@ impl Forwarded {
         pool.is_some_and(|pool| pool.next_in_round(self.attempt, rules).backend().is_some())
     }
 
-    pub(crate) fn is_ended_by(&self, command: &ServerOrder, pools: &[Pool]) -> bool {
+    pub(crate) fn is_ended_by(&self, command: &BackendUpdate, pools: &[Pool]) -> bool {
         self.may_be_open()
             && !self.is_paused
             && command.terminates(pools, self.pool.into(), self.index)
@@ -212,7 +212,7 @@ impl Forwarded {
     /// Returns whether `update` terminates this connection.
     #[must_use]
     pub fn is_displaced_by(&self, update: &PoolUpdate) -> bool {
-        self.may_be_open() && update.displaces(self.pool.into(), self.server.remote)
+        self.may_be_open() && update.displaces(self.pool.into(), self.backend.remote)
     }
 }
 
@@ -221,7 +221,7 @@ impl Forwarded {
 pub struct Origin {
     /// The connection ID, which is valid until the connection is removed.
     pub id: u32,
-    pub from_server: bool,
+    pub from_backend: bool,
 }
 
 /// Traffic on a forwarded connection since the primary's last report.

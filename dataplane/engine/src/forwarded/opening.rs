@@ -93,14 +93,14 @@ impl ForwardContext<'_> {
 
         let (selected, attempt) = self.first_backend(pool_index, client.remote.addr)?;
         self.pools[pool_index].counts.opened += 1;
-        let Some((index, server)) = self.flow_to_backend(&client, pool_index, selected) else {
+        let Some((index, backend)) = self.flow_to_backend(&client, pool_index, selected) else {
             self.pools[pool_index].counts.no_port += 1;
             return Err(NotForwarded::NoBackend);
         };
 
         let connection = Forwarded {
             client,
-            server,
+            backend,
             service,
             pool,
             index,
@@ -187,9 +187,9 @@ impl ForwardContext<'_> {
             counts.opened += 1;
             counts.connections += 1;
         }
-        let Endpoint { addr, port } = connection.server.remote;
+        let Endpoint { addr, port } = connection.backend.remote;
         let [.., a, b, c, d] = addr.octets();
-        let ports = u32::from(connection.server.local.port) << 16 | u32::from(port);
+        let ports = u32::from(connection.backend.local.port) << 16 | u32::from(port);
         let addr = u32::from_be_bytes([a, b, c, d]);
         let packed = u64::from(addr) << 32 | u64::from(ports);
         self.base.shared.digest.fold_all(&[id.into(), packed]);

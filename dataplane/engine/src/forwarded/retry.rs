@@ -131,8 +131,8 @@ impl ForwardContext<'_> {
         attempt: Attempt,
     ) -> Option<()> {
         let pool = usize::from(old.pool);
-        let (index, server) = self.flow_to_backend(&old.client, pool, backend)?;
-        let connection = Forwarded { server, index, attempt, is_paused: false, ..*old };
+        let (index, flow) = self.flow_to_backend(&old.client, pool, backend)?;
+        let connection = Forwarded { backend: flow, index, attempt, is_paused: false, ..*old };
         self.leave_backend(old, change);
         self.table.replace(id, connection);
 

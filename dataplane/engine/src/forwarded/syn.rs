@@ -15,7 +15,7 @@ const ACK_OFFSET: usize = 8;
 const FLAGS_OFFSET: usize = 13;
 
 impl ForwardContext<'_> {
-    /// Forwards the client's SYN with its options. Unless the pool uses direct server return,
+    /// Forwards the client's SYN with its options. Unless the pool uses direct backend return,
     /// translates its endpoints and clamps its MSS.
     pub(super) fn send_syn<E: Egress>(
         &mut self,
@@ -23,7 +23,7 @@ impl ForwardContext<'_> {
         connection: &Forwarded,
         egress: &mut E,
     ) {
-        let flow = connection.ends_at_server();
+        let flow = connection.flow_at_backend();
         let proxy_header_len = connection.header().len() as u32;
         let Some(header) = tcp_header(syn.packet, syn.payload.len()) else { return };
 
@@ -56,7 +56,7 @@ impl ForwardContext<'_> {
         // Only the ports and the sequence number are translated, so the rest is the client's.
         bytes[ip_len + ACK_OFFSET..len].copy_from_slice(&header[ACK_OFFSET..]);
         bytes[ip_len + FLAGS_OFFSET] = flags.0;
-        // With direct server return, responses bypass this node and need not fit its MTU.
+        // With direct backend return, responses bypass this node and need not fit its MTU.
         if !connection.is_direct() {
             limit_segments(
                 &mut bytes[ip_len..len],
@@ -69,12 +69,12 @@ impl ForwardContext<'_> {
         self.base.shared.digest.fold_bytes(&bytes[..len]);
         let service = self.base.config.services.get(usize::from(connection.service));
         egress.emit(&Outgoing {
-            remote: connection.server.remote.addr,
+            remote: connection.backend.remote.addr,
             header: &bytes[..len],
             ip_header_len: ip_len as u8,
             payload: &[payload],
             payload_len: payload.len() as u16,
-            swfr: None,
+            early_commit: None,
             quorum: service.is_some_and(|service| service.commit == CommitRule::Majority),
         });
     }

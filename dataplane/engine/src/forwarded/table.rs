@@ -132,7 +132,7 @@ impl ForwardTable {
     #[inline(always)]
     pub fn flow(&self, entry: u32) -> Option<&Flow> {
         let connection = self.connections.get(entry as usize / 2)?.as_ref()?;
-        Some(if entry.is_multiple_of(2) { &connection.client } else { &connection.server })
+        Some(if entry.is_multiple_of(2) { &connection.client } else { &connection.backend })
     }
 
     /// Returns the ID that the next connection will get.
@@ -297,7 +297,7 @@ impl ForwardTable {
 
         let connection = Forwarded::restore(input)?;
         let in_use = |flow| self.find(flow_hash(flow), flow).is_some();
-        if in_use(&connection.client) || in_use(&connection.server) || !connection.is_valid(config)
+        if in_use(&connection.client) || in_use(&connection.backend) || !connection.is_valid(config)
         {
             return Err(input.invalid("forwarded connection", id.into()));
         }
@@ -334,5 +334,5 @@ impl ForwardTable {
 
 #[inline(always)]
 pub(crate) fn origin(entry: u32) -> Origin {
-    Origin { id: entry / 2, from_server: entry % 2 == 1 }
+    Origin { id: entry / 2, from_backend: entry % 2 == 1 }
 }

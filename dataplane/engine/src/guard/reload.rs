@@ -10,7 +10,7 @@ use crate::time::Instant;
 impl Guard {
     /// Switches to new services and limits. Counters are carried over, and outstanding cookies remain valid.
     pub fn apply_settings(&mut self, config: &Arc<Settings>, now: Instant) {
-        let mut new = Guard::with_settings(config, self.admitted.capacity());
+        let mut new = Guard::new(config, self.admitted.capacity());
         for (guard, index) in new.services.iter_mut().zip(match_services(config, &self.config)) {
             let Some(index) = index else { continue };
             let previous = &self.services[usize::from(index)];

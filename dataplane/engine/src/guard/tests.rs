@@ -107,8 +107,8 @@ fn segment_after(syn_ack: &[u8], flags: Flags, offset: u32, data: &[u8]) -> Vec<
 impl Harness {
     fn new(config: SettingsBuilder) -> Harness {
         let config = config.build().unwrap();
-        let shard = Shard::with_settings(0, Arc::clone(&config), Arc::new(Content::default()));
-        Harness { shard, guard: Guard::with_settings(&config, 64), now_us: 5_000_000, logged: 0 }
+        let shard = Shard::new(0, Arc::clone(&config), Arc::new(Content::default()));
+        Harness { shard, guard: Guard::new(&config, 64), now_us: 5_000_000, logged: 0 }
     }
 
     fn now(&self) -> Instant {
@@ -439,8 +439,7 @@ fn retransmitted_first_segment_does_not_reopen_a_reset_connection() {
     // The segment arrives again at a node that joined after the connection had ended.
     let mut snapshot = Vec::new();
     harness.shard.save(&mut snapshot);
-    harness.shard =
-        Shard::restore_with(config.build().unwrap(), Arc::default(), &snapshot).unwrap();
+    harness.shard = Shard::restore(config.build().unwrap(), Arc::default(), &snapshot).unwrap();
     assert_eq!(harness.receive(&first), Response::Reset);
     harness.step(&[Segment::parse(&first, Checksums::Trusted).unwrap()]);
     assert_eq!(harness.established(), 0, "the step must not rely on the guard");
@@ -637,7 +636,7 @@ fn snapshot_preserves_limit_accounting() {
     assert_ne!(harness.shard.services()[0].refused, Refusals::default());
     let mut bytes = Vec::new();
     harness.shard.save(&mut bytes);
-    let restored = Shard::restore_with(shared, Arc::new(Content::default()), &bytes).unwrap();
+    let restored = Shard::restore(shared, Arc::new(Content::default()), &bytes).unwrap();
     assert_eq!(restored.services(), harness.shard.services());
     assert_eq!(restored.full_digest(), harness.shard.full_digest());
     for client in 0..8 {

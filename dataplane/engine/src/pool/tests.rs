@@ -41,9 +41,9 @@ fn round_robin_is_weighted_and_interleaved() {
 fn backend_gets_no_clients_until_it_has_an_address() {
     let config = pool(&[1, 1]);
     let mut pool = new(&config);
-    pool.change(0, ServerChange::Address(Addr::UNSPECIFIED_IPV4), Instant::ZERO);
+    pool.change(0, BackendChange::Address(Addr::UNSPECIFIED_IPV4), Instant::ZERO);
     assert_eq!(choices(&mut pool, &config, 3, 0), [1, 1, 1]);
-    pool.change(0, ServerChange::Address(Addr::from_ipv4_octets([10, 0, 0, 9])), Instant::ZERO);
+    pool.change(0, BackendChange::Address(Addr::from_ipv4_octets([10, 0, 0, 9])), Instant::ZERO);
     assert!(choices(&mut pool, &config, 2, 0).contains(&0));
 }
 
@@ -147,9 +147,9 @@ fn recovered_backend_ramps_up_its_share() {
         chosen.iter().filter(|&&backend| backend == 0).count()
     };
     assert_eq!(share(&mut pool, 5), 500, "slow start does not apply at startup");
-    pool.change(0, ServerChange::Down, at(10));
+    pool.change(0, BackendChange::Down, at(10));
     assert_eq!(share(&mut pool, 10), 0);
-    pool.change(0, ServerChange::Up, at(1_000_000));
+    pool.change(0, BackendChange::Up, at(1_000_000));
     assert!((1..10).contains(&share(&mut pool, 1_000_000)));
     assert!(
         (320..345).contains(&share(&mut pool, 1_500_000)),
@@ -177,7 +177,7 @@ fn retries_try_each_other_backend_once() {
         [0, 1],
         "the first backend was a backup because the others were cooling down"
     );
-    pool.change(1, ServerChange::Weight(0), Instant::ZERO);
+    pool.change(1, BackendChange::Weight(0), Instant::ZERO);
     assert_eq!(after(&pool, 1), [0, 2], "an operator has since drained the first backend");
 }
 
@@ -224,9 +224,9 @@ fn drain_survives_a_new_weight_and_a_new_address() {
     }
     after.backends[1].endpoint.port = 81;
     let mut old = new(&before);
-    (0..2).for_each(|backend| old.change(backend, ServerChange::Weight(0), Instant::ZERO));
+    (0..2).for_each(|backend| old.change(backend, BackendChange::Weight(0), Instant::ZERO));
     assert_eq!(choices(&mut reloaded(&old, &before, &after, 9), &after, 2, 0), [2, 2]);
-    old.change(1, ServerChange::Weight(5), Instant::ZERO);
+    old.change(1, BackendChange::Weight(5), Instant::ZERO);
     assert_eq!(reloaded(&old, &before, &after, 9).backend(1).unwrap().weight, 5);
 }
 

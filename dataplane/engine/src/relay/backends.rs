@@ -10,17 +10,17 @@ use crate::tcp::tcb::TcbFlags;
 
 /// A command that changes the state of a backend.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ServerOrder {
+pub struct BackendUpdate {
     pub pool: u16,
-    pub server: u16,
-    pub change: ServerChange,
-    /// Whether to reset the backend's connections. With [`ServerChange::Up`], the connections of the pool's backup
+    pub backend: u16,
+    pub change: BackendChange,
+    /// Whether to reset the backend's connections. With [`BackendChange::Up`], the connections of the pool's backup
     /// backends are reset instead. Clients covered by replay fail over to another backend.
     pub ends: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ServerChange {
+pub enum BackendChange {
     /// An operator set the backend's weight (0 to 256). A backend with weight 0 gets no new clients.
     Weight(u16),
     /// The backend passes its health checks and can receive clients.
@@ -31,30 +31,30 @@ pub enum ServerChange {
     Address(Addr),
 }
 
-impl ServerOrder {
+impl BackendUpdate {
     /// Returns whether this command terminates the connections to the given backend.
     pub(crate) fn terminates(&self, pools: &[Pool], pool: usize, backend: u16) -> bool {
         let own = pools.get(pool).filter(|_| self.ends && pool == usize::from(self.pool));
         own.is_some_and(|pool| match self.change {
-            ServerChange::Up => backend != self.server && pool.is_backup(backend),
-            _ => backend == self.server,
+            BackendChange::Up => backend != self.backend && pool.is_backup(backend),
+            _ => backend == self.backend,
         })
     }
 }
 
 impl RelayContext<'_> {
-    pub fn backend_changed(&mut self, command: &ServerOrder) {
+    pub fn backend_changed(&mut self, command: &BackendUpdate) {
         let Some(pool) = self.pools.get_mut(usize::from(command.pool)) else { return };
-        let becomes_available = pool.makes_available(command.server, command.change);
-        pool.change(command.server, command.change, self.now);
-        if matches!(command.change, ServerChange::Weight(_)) {
-            pool.set_disabled(command.server, command.ends);
+        let becomes_available = pool.makes_available(command.backend, command.change);
+        pool.change(command.backend, command.change, self.now);
+        if matches!(command.change, BackendChange::Weight(_)) {
+            pool.set_disabled(command.backend, command.ends);
         }
         if becomes_available {
-            pool.start_slowly(command.server, self.now);
+            pool.start_slowly(command.backend, self.now);
         }
         self.wake_first(command.pool.into());
-        if command.change == ServerChange::Down
+        if command.change == BackendChange::Down
             && standby::standby_options(self, command.pool.into()).is_some()
         {
             standby::wake_standbys(self);

@@ -14,7 +14,7 @@ use crate::tcp::timers::NEVER;
 use crate::tcp::{Context, State};
 use crate::time::Instant;
 use crate::wire::hello::{self, Hello};
-use crate::wire::proxy::{self, Told};
+use crate::wire::proxy::{self, Parsed};
 
 /// The result of inspecting a client's initial bytes.
 pub(super) enum Routing {
@@ -125,12 +125,12 @@ impl RelayClients {
         let mut stream = Stream::new(tcb, context);
         let is_final = copy_initial_bytes(&mut stream, &mut self.first_bytes) || ended;
         let proxied = match proxy::read(&self.first_bytes) {
-            Told::Header(len, proxied) => {
+            Parsed::Header(len, proxied) => {
                 stream.consume(len);
                 proxied.unwrap_or(flow)
             }
-            Told::Partial if !is_final => return ProxyStatus::Wait,
-            Told::Partial | Told::Other => return ProxyStatus::Invalid,
+            Parsed::Partial if !is_final => return ProxyStatus::Wait,
+            Parsed::Partial | Parsed::Other => return ProxyStatus::Invalid,
         };
         if proxied != flow && !config.allows_client(service, proxied.remote.addr) {
             return ProxyStatus::Invalid;

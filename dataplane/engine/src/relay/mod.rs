@@ -20,7 +20,7 @@ mod selection;
 mod sources;
 mod transparent;
 
-pub use backends::{ServerChange, ServerOrder};
+pub use backends::{BackendChange, BackendUpdate};
 pub(crate) use clients::ProxyStatus;
 pub(crate) use ports::port_stride;
 pub(crate) use replay::marks_in;
@@ -235,7 +235,7 @@ impl RelayContext<'_> {
         let (clients, replays) = (&*self.clients, &*self.replays);
         connections!(self).log_end(id, |end, relay| {
             end.behind = clients.behind(id, &end.flow);
-            end.server = relay.pool().map(|pool| pool as u16).zip(relay.backend);
+            end.backend = relay.pool().map(|pool| pool as u16).zip(relay.backend);
             end.waited_ms = replays.waited_ms(id).unwrap_or(relay.waited_ms);
             // A client that has given up in the queue is reset, although it was the one to close.
             let has_left = relay.end_reason == Why::ClientClosed && relay.backend.is_none();

@@ -404,7 +404,7 @@ impl RelayContext<'_> {
         let extended = details.map(|details| proxy::with_tls(&header, details));
         let header = extended.as_deref().unwrap_or(&header);
         let Some(tcb) = self.slots.tcb_mut(backend) else { return false };
-        self.shared.buffers.blocks.bill(tcb.service);
+        self.shared.buffers.blocks.charge_to(tcb.service);
         tcb.send.push_bytes(&mut self.shared.buffers, header) == header.len()
     }
 }

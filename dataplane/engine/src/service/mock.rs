@@ -224,7 +224,10 @@ impl<'a> Mock<'a> {
         let mut bytes = Vec::new();
         self.state.save(&mut Writer::new(&mut bytes));
         let mut reader = Reader::new(&bytes);
-        let restored = ServiceState::restore(&mut reader, self.content).unwrap();
+        let restored = ServiceState::restore(&mut reader, |file, offset, len| {
+            self.content.has(file, offset, len)
+        })
+        .unwrap();
         reader.finish().unwrap();
         assert_eq!(restored, self.state);
         self.state = restored;

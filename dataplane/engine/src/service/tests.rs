@@ -146,7 +146,11 @@ fn stream_retries_when_no_extent_is_free() {
 #[test]
 fn restore_rejects_invalid_state() {
     let content = Content::default();
-    let restore = |bytes: &[u8]| ServiceState::restore(&mut Reader::new(bytes), &content);
+    let restore = |bytes: &[u8]| {
+        ServiceState::restore(&mut Reader::new(bytes), |file, offset, len| {
+            content.has(file, offset, len)
+        })
+    };
     assert!(restore(&[]).is_err());
     assert!(restore(&[9]).is_err());
     assert!(restore(&[2, 1, 0, 0]).is_err());
@@ -160,7 +164,7 @@ fn restore_rejects_invalid_state() {
 proptest! {
     #[test]
     fn restore_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..64)) {
-        let _ = ServiceState::restore(&mut Reader::new(&bytes), &Content::default());
+        let _ = ServiceState::restore(&mut Reader::new(&bytes), |_, _, _| false);
     }
 
     #[test]

@@ -182,7 +182,7 @@ pub struct BackendConfig {
     #[serde(default)]
     pub name: String,
     /// The backend's address and port. Port 0 means the port that the client connected to. If `host` is set, the
-    /// address is supplied by a [`ServerChange::Address`](crate::shard::ServerChange::Address).
+    /// address is supplied by a [`BackendChange::Address`](crate::shard::BackendChange::Address).
     pub endpoint: Endpoint,
     /// The backend's host name, or empty if the address is fixed.
     #[serde(default)]

@@ -61,7 +61,7 @@ impl Shard {
         }
         let open = || self.slots.live().map(|it| it.1).filter(|tcb| tcb.state != State::TimeWait);
         let forwarded = self.forwarding.all().iter().flatten().filter(|it| it.may_be_open());
-        let forwarded = forwarded.flat_map(|it| [it.client.local.addr, it.server.local.addr]);
+        let forwarded = forwarded.flat_map(|it| [it.client.local.addr, it.backend.local.addr]);
         let mut used = open().map(|tcb| tcb.flow.local.addr).chain(forwarded);
         if let Some(vip) = used.find(|it| self.config.vips.contains(it) && !new.vips.contains(it)) {
             return Some(Misfit::Vip(vip));

@@ -7,7 +7,7 @@ mod view;
 pub use account::ForwardedInfo;
 pub use view::ForwardedView;
 
-use super::{ServerOrder, Shard};
+use super::{BackendUpdate, Shard};
 use crate::addr::Addr;
 use crate::connections::connections;
 use crate::forwarded::{ForwardChange, ForwardContext, Forwarded, max_segment};
@@ -26,7 +26,7 @@ impl Shard {
 
     /// Returns a forwarded connection's idle timeout in microseconds, if any, and its keepalive settings.
     #[must_use]
-    pub fn forwarded_patience(&self, id: u32) -> (Option<u64>, Keepalive) {
+    pub fn forwarded_timeouts(&self, id: u32) -> (Option<u64>, Keepalive) {
         let service = self.forwarded(id).map(|connection| usize::from(connection.service));
         let service = service.and_then(|service| self.config.services.get(service));
         let keepalive = service.and_then(|service| service.keepalive);
@@ -38,13 +38,13 @@ impl Shard {
 
     /// Returns how many closed connections may linger without exhausting table entries or ports.
     #[must_use]
-    pub fn most_closed(&self) -> usize {
+    pub fn max_lingering(&self) -> usize {
         let ports = usize::from(u16::MAX / self.config.shards);
         (self.forwarding.capacity() - self.forwarded_count()).min(ports / 8)
     }
 
     /// Applies events observed by the primary. Replicated like a step, but sends no packets.
-    pub fn take_forward_changes(
+    pub fn apply_forward_changes(
         &mut self,
         now: Instant,
         changes: impl Iterator<Item = (u32, ForwardChange)>,
@@ -57,7 +57,7 @@ impl Shard {
 
     /// Returns whether `command` terminates this forwarded connection.
     #[must_use]
-    pub fn is_forwarded_to(&self, id: u32, command: &ServerOrder) -> bool {
+    pub fn is_forwarded_to(&self, id: u32, command: &BackendUpdate) -> bool {
         self.forwarded(id).is_some_and(|entry| entry.is_ended_by(command, &self.pools))
     }
 

@@ -53,7 +53,7 @@ impl Shard {
     pub fn outlasts_its_writer(&self, connection: &super::Forwarded) -> bool {
         let writer = || self.pools.get(usize::from(connection.pool))?.writer;
         !connection.may_be_open()
-            && writer().is_some_and(|writer| writer != connection.server.remote)
+            && writer().is_some_and(|writer| writer != connection.backend.remote)
     }
 
     /// Returns the index of a pool's single writer, if it has one that may receive clients.

@@ -289,8 +289,7 @@ mod tests {
         for connections in [7_516, 100_003, 1 << 20] {
             let config =
                 SettingsBuilder { max_connections: connections, ..SettingsBuilder::default() };
-            let shard =
-                Shard::with_settings(0, config.build().unwrap(), Arc::new(Content::default()));
+            let shard = Shard::new(0, config.build().unwrap(), Arc::new(Content::default()));
             let memory = shard.memory();
             assert!(memory.bytes_per_connection <= 540, "{memory:?}");
         }

@@ -146,7 +146,7 @@ impl Remembered {
             pools: self.pools,
             forwarding: self.forwarding,
             spent_cookies: self.spent_cookies,
-            ..Shard::with_settings(self.index, self.config, content)
+            ..Shard::new(self.index, self.config, content)
         };
         shard.group.sticky = self.sticky;
         common.apply_to(&mut shard);
@@ -189,7 +189,7 @@ impl Shard {
                 let ack = connection.first_byte;
                 lost.push(LostConnection { flow: connection.client, seq, ack });
                 if !connection.direct {
-                    lost.push(LostConnection { flow: connection.server, seq: ack, ack: seq });
+                    lost.push(LostConnection { flow: connection.backend, seq: ack, ack: seq });
                 }
             }
             table.remove(id);

@@ -132,7 +132,7 @@ impl Shard {
     }
 
     /// Disables header prediction, so that tests can verify that it does not affect any result.
-    pub fn take_general_way(&mut self) {
+    pub fn disable_prediction(&mut self) {
         self.shared.prediction_disabled = true;
     }
 }

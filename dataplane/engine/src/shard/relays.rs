@@ -5,7 +5,8 @@ use crate::addr::{Endpoint, Flow};
 use crate::egress::Egress;
 use crate::pool::{BackendCounts, Pool, PoolCounts};
 use crate::relay::{
-    BackendMark, Coverage, Protection, ReplayCause, ServerOrder, Staleness, StandbyCounts, marks_in,
+    BackendMark, BackendUpdate, Coverage, Protection, ReplayCause, Staleness, StandbyCounts,
+    marks_in,
 };
 use crate::service::relay::Side;
 use crate::settings::PoolSettings;
@@ -41,34 +42,39 @@ impl Shard {
 
     /// Returns whether a command would turn an unavailable backend into an [available](Self::is_available) one.
     #[must_use]
-    pub fn makes_available(&self, command: &ServerOrder) -> bool {
+    pub fn makes_available(&self, command: &BackendUpdate) -> bool {
         self.pools
             .get(usize::from(command.pool))
-            .is_some_and(|pool| pool.makes_available(command.server, command.change))
+            .is_some_and(|pool| pool.makes_available(command.backend, command.change))
     }
 
     /// Returns the backend leg of a relayed client, if it has one.
     #[must_use]
-    pub fn server_leg(&self, client: ConnectionId) -> Option<ConnectionInfo> {
+    pub fn backend_leg(&self, client: ConnectionId) -> Option<ConnectionInfo> {
         let relay = self.slots.relay(client.0).filter(|relay| relay.is_attached(Side::Client))?;
         self.connection_info(ConnectionId(relay.other()?))
     }
 
     #[must_use]
-    pub fn is_server_leg(&self, id: ConnectionId) -> bool {
+    pub fn is_backend_leg(&self, id: ConnectionId) -> bool {
         self.slots.owner_of(id.0) != id.0
     }
 
     /// Returns the pool and backend indices of a relayed client.
     #[must_use]
-    pub fn server_place(&self, client: ConnectionId) -> Option<(u16, u16)> {
+    pub fn backend_indices(&self, client: ConnectionId) -> Option<(u16, u16)> {
         let other = self.slots.relay(client.0)?.other()?;
         let (pool, backend) = self.slots.backend_of(client.0, other)?;
         Some((pool as u16, backend))
     }
 
     /// Applies a backend command. Replicated like a [`step`](Self::step).
-    pub fn take_order<E: Egress>(&mut self, now: Instant, command: &ServerOrder, egress: &mut E) {
+    pub fn update_backend<E: Egress>(
+        &mut self,
+        now: Instant,
+        command: &BackendUpdate,
+        egress: &mut E,
+    ) {
         self.now = self.now.max(now);
         if usize::from(command.pool) >= self.pools.len() {
             return;

@@ -174,7 +174,7 @@ impl Shard {
 
     /// Resets the connections of a retired service whose files the primary lacks. Idle connections move to the current
     /// service instead. Replicated like a [`step`](Self::step).
-    pub fn forsake<E: Egress>(&mut self, now: Instant, service: u16, egress: &mut E) {
+    pub fn abort_downloads<E: Egress>(&mut self, now: Instant, service: u16, egress: &mut E) {
         self.now = self.now.max(now);
         for id in 0..self.slots.all().len() as u32 {
             connections!(self).migrate_http(id);
@@ -187,7 +187,7 @@ impl Shard {
     }
 
     /// Returns the usage and buffer block count of each configured service, including its retired versions.
-    pub fn services_of_today(&self) -> impl Iterator<Item = (ServiceUse, u32)> {
+    pub fn usage_by_service(&self) -> impl Iterator<Item = (ServiceUse, u32)> {
         let usage = self.usage.services();
         let own = |service: usize| (usage[service].clone(), self.blocks_of(service));
         let mut totals: Vec<_> = self.files.configured().map(usize::from).map(own).collect();
@@ -201,7 +201,7 @@ impl Shard {
     }
 
     #[must_use]
-    pub fn has_former_services(&self) -> bool {
+    pub fn has_retired_services(&self) -> bool {
         self.files.retired(self.files.configured().end).is_some()
     }
 
@@ -211,6 +211,6 @@ impl Shard {
         let mut used = vec![false; 1 << 16];
         self.slots.live().for_each(|(_, tcb)| used[usize::from(tcb.flow.local.port)] = true);
         let mut used = (0..=u16::MAX).zip(used).filter(|(_, is_used)| *is_used);
-        self.has_former_services() || used.any(|(port, _)| !self.config.may_be_ours(port))
+        self.has_retired_services() || used.any(|(port, _)| !self.config.may_be_ours(port))
     }
 }

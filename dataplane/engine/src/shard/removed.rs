@@ -16,7 +16,7 @@ pub(super) type UsedBackends = BTreeSet<(u16, u16)>;
 /// A backend that a reload has removed, with or without its pool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RemovedBackend<'a> {
-    /// The indices of the pool and the backend for a [command](super::ServerOrder). They are valid
+    /// The indices of the pool and the backend for a [command](super::BackendUpdate). They are valid
     /// only in this shard, and only until its next reload.
     pub indices: (u16, u16),
     pub pool_name: &'a str,

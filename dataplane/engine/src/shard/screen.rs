@@ -10,7 +10,7 @@ impl Shard {
     /// should [screen](crate::guard::Guard::screen_known) further segments before logging them.
     #[inline]
     #[must_use]
-    pub fn is_beset(&self, now: Instant) -> bool {
+    pub fn is_under_attack(&self, now: Instant) -> bool {
         self.shared.challenges.is_flooded(now, &self.config)
     }
 

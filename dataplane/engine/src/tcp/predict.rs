@@ -401,7 +401,7 @@ fn emit_as<E: Egress, const WORDS: usize>(
         },
     );
 
-    let swfr = transmit::early_commit_id(tcb, cx);
+    let early_commit = transmit::early_commit_id(tcb, cx);
     let shared = &mut *cx.shared;
     shared.digest.fold_words(header.words());
     shared.counters.packets_out += 1;
@@ -417,7 +417,7 @@ fn emit_as<E: Egress, const WORDS: usize>(
         header,
         payload,
         payload_len: len,
-        swfr,
+        early_commit,
         quorum: service.commit == CommitRule::Majority,
     });
 }

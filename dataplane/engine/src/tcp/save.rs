@@ -80,7 +80,7 @@ pub(crate) fn restore(
     if usize::from(service) >= config.services.len() {
         return Err(input.invalid("service", service.into()));
     }
-    shared.buffers.blocks.bill(service);
+    shared.buffers.blocks.charge_to(service);
     let mut tcb = Tcb::active(flow, Instant::ZERO, config, service);
     tcb.flags = TcbFlags::from_bits_retain(input.u32("connection flags")?.into());
     restore_fields(&mut tcb, input)?;

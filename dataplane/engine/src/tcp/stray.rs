@@ -42,7 +42,7 @@ pub(crate) fn reset<E: Egress>(
         ip_header_len: ip_header_len(segment.flow.local.addr) as u8,
         payload: &[],
         payload_len: 0,
-        swfr: None,
+        early_commit: None,
         quorum: service.is_some_and(|service| service.commit == CommitRule::Majority),
     });
 }

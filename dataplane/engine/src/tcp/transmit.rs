@@ -99,7 +99,7 @@ fn emit_with_payload<E: Egress, const PARTS: usize>(
     offset: u64,
     requested: u16,
 ) -> u16 {
-    let swfr = early_commit_id(tcb, cx);
+    let early_commit = early_commit_id(tcb, cx);
     let quorum = cx.service(tcb).commit == CommitRule::Majority;
 
     let mut parts: ArrayVec<Part<'_>, PARTS> = ArrayVec::new();
@@ -126,7 +126,7 @@ fn emit_with_payload<E: Egress, const PARTS: usize>(
         ip_header_len: ip_header_len(tcb.flow.local.addr) as u8,
         payload: &[],
         payload_len: len,
-        swfr,
+        early_commit,
         quorum,
     };
 

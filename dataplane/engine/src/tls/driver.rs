@@ -68,7 +68,7 @@ impl Handshakes<'_> {
         let Some(&Handshake { began_at, options, is_ready, .. }) = self.shared.tls.handshake(id)
         else {
             // The handshake has failed, and the client is being sent the alert.
-            self.shared.buffers.blocks.bill(service);
+            self.shared.buffers.blocks.charge_to(service);
             tcb.recv.clear(&mut self.shared.buffers.blocks);
             return false;
         };
@@ -150,7 +150,7 @@ impl Handshakes<'_> {
         {
             return self.abort_handshake(id, TlsFailure::Closed);
         }
-        self.shared.buffers.blocks.bill(service);
+        self.shared.buffers.blocks.charge_to(service);
         self.shared.digest.fold_bytes(&result.output);
         if tcb.send.push_bytes(&mut self.shared.buffers, &result.output) < result.output.len() {
             return self.abort_handshake(id, TlsFailure::Memory);
@@ -245,7 +245,7 @@ impl Handshakes<'_> {
         }
         self.shared.tls.next_sweep = self.now.plus_us(SWEEP_INTERVAL_US);
         let pool = &mut self.shared.buffers.blocks;
-        pool.bill(service);
+        pool.charge_to(service);
         // A service that has used up its share has not taken the memory of the others.
         let is_shard_full = pool.free() == pool.unused();
         let allowance = if is_shard_full { pool.capacity() } else { pool.allowance() };

@@ -73,6 +73,6 @@ pub(crate) fn restore_session(
     tcb.slot = id;
     tcb.set(TcbFlags::from_bits_truncate(u64::from(input.u8("TLS flags")?) << u32::BITS));
     tcb.framing = input.u64("TLS framing")?;
-    pool.bill(tcb.service);
+    pool.charge_to(tcb.service);
     sessions.restore_session(id, pool, input)
 }

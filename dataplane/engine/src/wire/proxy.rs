@@ -106,7 +106,7 @@ pub(crate) fn with_tls(header: &[u8], details: &Details) -> Vec<u8> {
 
 /// The result of parsing a PROXY header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Told {
+pub enum Parsed {
     Partial,
     /// A complete header, with its length and flow. LOCAL and UNKNOWN headers have no flow.
     Header(usize, Option<Flow>),
@@ -116,7 +116,7 @@ pub enum Told {
 
 /// Parses a version 1 or version 2 header received from a proxy.
 #[must_use]
-pub fn read(bytes: &[u8]) -> Told {
+pub fn read(bytes: &[u8]) -> Parsed {
     let may_start_with = |prefix: &[u8]| {
         let len = prefix.len().min(bytes.len());
         prefix[..len] == bytes[..len]
@@ -124,21 +124,21 @@ pub fn read(bytes: &[u8]) -> Told {
     if may_start_with(b"PROXY ") {
         read_text(bytes)
     } else if may_start_with(&SIGNATURE) {
-        read_binary(bytes).unwrap_or(Told::Partial)
+        read_binary(bytes).unwrap_or(Parsed::Partial)
     } else {
-        Told::Other
+        Parsed::Other
     }
 }
 
-fn read_text(bytes: &[u8]) -> Told {
+fn read_text(bytes: &[u8]) -> Parsed {
     let line = &bytes[..bytes.len().min(MAX_LEN)];
     let Some(end) = line.windows(2).position(|two| two == b"\r\n") else {
-        return if line.len() < MAX_LEN { Told::Partial } else { Told::Other };
+        return if line.len() < MAX_LEN { Parsed::Partial } else { Parsed::Other };
     };
     let fields = std::str::from_utf8(&line[..end]).unwrap_or_default();
     let fields: ArrayVec<&str, 7> = fields.split(' ').take(7).collect();
     match fields[..] {
-        ["PROXY", "UNKNOWN", ..] => Told::Header(end + 2, None),
+        ["PROXY", "UNKNOWN", ..] => Parsed::Header(end + 2, None),
         ["PROXY", family, from, to, from_port, to_port] => {
             let endpoint = |addr: &str, port: &str| {
                 let digits = port.bytes().all(|byte| byte.is_ascii_digit());
@@ -149,22 +149,22 @@ fn read_text(bytes: &[u8]) -> Told {
                 matches_family.then_some(Endpoint::new(addr, port))
             };
             let endpoints = (endpoint(to, to_port), endpoint(from, from_port));
-            let (Some(local), Some(remote)) = endpoints else { return Told::Other };
-            Told::Header(end + 2, Some(Flow { local, remote }))
+            let (Some(local), Some(remote)) = endpoints else { return Parsed::Other };
+            Parsed::Header(end + 2, Some(Flow { local, remote }))
         }
-        _ => Told::Other,
+        _ => Parsed::Other,
     }
 }
 
 /// Parses a version 2 header. Returns `None` if it is incomplete.
-fn read_binary(bytes: &[u8]) -> Option<Told> {
+fn read_binary(bytes: &[u8]) -> Option<Parsed> {
     let fixed = bytes.first_chunk::<FIXED_LEN>()?;
     let [.., command, family, high, low] = *fixed;
     let len = FIXED_LEN + usize::from(u16::from_be_bytes([high, low]));
     // TLVs may follow the addresses.
     let addresses = bytes.get(FIXED_LEN..len)?;
     let flow = match (command, family) {
-        (LOCAL, _) => return Some(Told::Header(len, None)),
+        (LOCAL, _) => return Some(Parsed::Header(len, None)),
         (PROXY, TCP_OVER_IPV4) => {
             addresses.first_chunk().map(|&[a, b, c, d, e, f, g, h, ports @ ..]: &[u8; 12]| {
                 let addr = Addr::from_ipv4_octets;
@@ -176,14 +176,14 @@ fn read_binary(bytes: &[u8]) -> Option<Told> {
             Some((Addr::from_octets(*from), Addr::from_octets(*to), *rest.first_chunk()?))
         }),
         // The transport is not TCP, or is unknown to the proxy.
-        (PROXY, _) => return Some(Told::Header(len, None)),
+        (PROXY, _) => return Some(Parsed::Header(len, None)),
         _ => None,
     };
-    let Some((from, to, ports)) = flow else { return Some(Told::Other) };
+    let Some((from, to, ports)) = flow else { return Some(Parsed::Other) };
     let [a, b, c, d] = ports;
     let remote = Endpoint::new(from, u16::from_be_bytes([a, b]));
     let local = Endpoint::new(to, u16::from_be_bytes([c, d]));
-    Some(Told::Header(len, Some(Flow { local, remote })))
+    Some(Parsed::Header(len, Some(Flow { local, remote })))
 }
 
 #[cfg(test)]
@@ -232,12 +232,12 @@ mod tests {
                 for prefix_len in 0..len {
                     assert_eq!(
                         read(&bytes[..prefix_len]),
-                        Told::Partial,
+                        Parsed::Partial,
                         "{version:?} {prefix_len}"
                     );
                 }
                 bytes.extend(b"GET /");
-                assert_eq!(read(&bytes), Told::Header(len, Some(flow)));
+                assert_eq!(read(&bytes), Parsed::Header(len, Some(flow)));
             }
         }
     }
@@ -245,10 +245,10 @@ mod tests {
     #[test]
     fn local_and_unknown_headers_have_no_flow() {
         let local = [&SIGNATURE[..], &[LOCAL, 0, 0, 3, 1, 2, 3]].concat();
-        assert_eq!(read(&local), Told::Header(19, None));
-        assert_eq!(read(&OWN), Told::Header(OWN.len(), None));
-        assert_eq!(read(b"PROXY UNKNOWN\r\n"), Told::Header(15, None));
-        assert_eq!(read(b"PROXY UNKNOWN ::1 ::1 1 2\r\nx"), Told::Header(27, None));
+        assert_eq!(read(&local), Parsed::Header(19, None));
+        assert_eq!(read(&OWN), Parsed::Header(OWN.len(), None));
+        assert_eq!(read(b"PROXY UNKNOWN\r\n"), Parsed::Header(15, None));
+        assert_eq!(read(b"PROXY UNKNOWN ::1 ::1 1 2\r\nx"), Parsed::Header(27, None));
     }
 
     #[test]
@@ -259,7 +259,7 @@ mod tests {
         for version in [ProxyHeader::V1, ProxyHeader::V2] {
             for flow in [mixed, Flow { local: mixed.remote, remote: mixed.local }] {
                 let bytes = header(version, &flow);
-                assert_eq!(read(&bytes), Told::Header(bytes.len(), Some(flow)));
+                assert_eq!(read(&bytes), Parsed::Header(bytes.len(), Some(flow)));
             }
         }
         let ipv4 = flow("192.0.2.9", "192.0.2.1");
@@ -267,7 +267,7 @@ mod tests {
             "PROXY TCP6 ::ffff:192.0.2.9 ::ffff:192.0.2.1 56324 443\r\n",
             "PROXY TCP6 192.0.2.9 ::ffff:192.0.2.1 56324 443\r\n",
         ] {
-            assert_eq!(read(line.as_bytes()), Told::Header(line.len(), Some(ipv4)), "{line}");
+            assert_eq!(read(line.as_bytes()), Parsed::Header(line.len(), Some(ipv4)), "{line}");
         }
     }
 
@@ -284,7 +284,7 @@ mod tests {
             &short,
             &long,
         ] {
-            assert_eq!(read(bytes), Told::Other, "{}", bytes.escape_ascii());
+            assert_eq!(read(bytes), Parsed::Other, "{}", bytes.escape_ascii());
         }
     }
 

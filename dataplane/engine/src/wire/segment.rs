@@ -130,7 +130,7 @@ impl<'a> Segment<'a> {
     ///
     /// [`Shard::look_up`]: crate::shard::Shard::look_up
     #[inline]
-    pub fn is_stranger(&self) -> bool {
+    pub fn is_unmatched(&self) -> bool {
         self.slot_hint == UNKNOWN_SLOT
     }
 

@@ -10,7 +10,7 @@ use engine::settings::{
     AtLimit, PoolMode, PoolSettings, ProxyHeader, ServiceKind, ServiceSettings, SettingsBuilder,
 };
 use engine::shard::outdated::{CommonState, Remembered, is_unproven};
-use engine::shard::{Arrival, ForwardChange, NO_SLOT, ServerChange, ServerOrder, Shard};
+use engine::shard::{Arrival, BackendChange, BackendUpdate, ForwardChange, NO_SLOT, Shard};
 use engine::time::Instant;
 use engine::wire::segment::{Segment, SegmentHeader};
 use engine::wire::tcp::{Flags, Options};
@@ -49,7 +49,7 @@ impl Harness {
     }
 
     pub fn of_shard(index: u16, config: SettingsBuilder) -> Harness {
-        let shard = Shard::with_settings(index, config.clone().build().unwrap(), content());
+        let shard = Shard::new(index, config.clone().build().unwrap(), content());
         Harness { shard, config, now_us: 1_000_000 }
     }
 
@@ -58,7 +58,7 @@ impl Harness {
     }
 
     pub fn guard(&self) -> Guard {
-        Guard::with_settings(&self.config.clone().build().unwrap(), 64)
+        Guard::new(&self.config.clone().build().unwrap(), 64)
     }
 
     fn now(&mut self) -> Instant {
@@ -85,7 +85,7 @@ impl Harness {
 
     pub fn apply_change(&mut self, id: u32, change: ForwardChange) {
         let now = self.now();
-        self.shard.take_forward_changes(now, [(id, change)].into_iter());
+        self.shard.apply_forward_changes(now, [(id, change)].into_iter());
         self.shard.check().expect("the shard invariants must hold");
     }
 
@@ -97,10 +97,10 @@ impl Harness {
         self.id_of(&syn(port)).expect("the connection must be forwarded")
     }
 
-    fn command(&mut self, backend: u16, change: ServerChange) {
+    fn command(&mut self, backend: u16, change: BackendChange) {
         let now = self.now();
-        let command = ServerOrder { pool: 0, server: backend, change, ends: true };
-        self.shard.take_order(now, &command, &mut Recorder::default());
+        let command = BackendUpdate { pool: 0, backend, change, ends: true };
+        self.shard.update_backend(now, &command, &mut Recorder::default());
         self.shard.check().expect("the shard invariants must hold");
     }
 
@@ -374,13 +374,13 @@ fn command_terminates_backend_connections() {
     let mut harness = Harness::new(config);
     (0..6).for_each(|number| drop(harness.syn(number)));
     assert_eq!(harness.connections(), [3, 3, 0]);
-    harness.command(0, ServerChange::Down);
+    harness.command(0, BackendChange::Down);
     assert_eq!((harness.connections(), harness.usage()), (vec![0, 3, 0], (3, 3)));
-    harness.command(1, ServerChange::Down);
+    harness.command(1, BackendChange::Down);
     (0..6).for_each(|number| drop(harness.syn(number)));
     assert_eq!(harness.connections(), [0, 0, 6]);
     // When a regular backend recovers, the connections to the backup backend are terminated.
-    harness.command(0, ServerChange::Up);
+    harness.command(0, BackendChange::Up);
     assert_eq!(harness.connections(), [0, 0, 0]);
 }
 
@@ -458,7 +458,7 @@ fn outdated_shard_resumes_only_established_connections_and_adopts_later_commands
     harness.apply_change(harness.id(2), ForwardChange::Closed);
 
     let mut later = Harness::of_shard(0, config(1));
-    later.command(0, ServerChange::Weight(0));
+    later.command(0, BackendChange::Weight(0));
     let common = CommonState::of(&later.shard);
     assert!(Remembered::new(later.shard).is_worth_keeping());
 

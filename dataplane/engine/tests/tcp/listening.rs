@@ -41,7 +41,7 @@ fn service_at(remote: Endpoint) -> Option<String> {
     peer.remote = remote;
     let syn = peer.packet(SYN, 0, 0, &[], Options::default());
     let (now, mut out) = (Instant::from_micros(peer.now_us), [0; MAX_ANSWER_LEN]);
-    let mut guard = Guard::with_settings(&config.build().unwrap(), 1);
+    let mut guard = Guard::new(&config.build().unwrap(), 1);
     let verdict = guard.screen(&peer.shard, now, &parse(&syn), &mut out);
     let response = peer.deliver(&[syn]).remove(0);
     let service = peer.info().map(|info| info.service_name);

@@ -30,7 +30,7 @@ struct ShardTrio {
 impl ShardTrio {
     fn new(config: &SettingsBuilder) -> ShardTrio {
         let [predicted, packets, mut general] = [(); 3].map(|()| shard(config.clone()));
-        general.take_general_way();
+        general.disable_prediction();
         ShardTrio { predicted, packets, general, steps: 0, found: 0 }
     }
 

@@ -43,7 +43,7 @@ struct World {
 impl World {
     fn new(config: SettingsBuilder) -> World {
         let clients = app_config(1).with(|it| it.isn_key = [7; 16]);
-        let server = || Shard::with_settings(0, config.clone().build().unwrap(), files(OLD));
+        let server = || Shard::new(0, config.clone().build().unwrap(), files(OLD));
         World {
             now_us: 1_000_000,
             clients: shard(clients),
@@ -146,8 +146,8 @@ impl World {
     fn replace_backup(&mut self, config: &SettingsBuilder, files: &Arc<Content>) {
         let bytes = saved(&self.server);
         let config = config.clone().build().unwrap();
-        self.backup = Shard::restore_with(config, Arc::clone(files), &bytes)
-            .expect("the snapshot must be valid");
+        self.backup =
+            Shard::restore(config, Arc::clone(files), &bytes).expect("the snapshot must be valid");
         let again = saved(&self.backup);
         assert!(bytes == again, "the restored shard must produce an identical snapshot");
     }
@@ -166,7 +166,7 @@ fn download_continues_after_conversion_to_other_sizes_and_services() {
     let (settings, mut bytes) = (new.clone().build().unwrap(), Vec::new());
     assert_eq!(world.server.misfit(&settings, &files(OLD)), None);
     world.server.save_portable(&mut bytes);
-    let restore = || Shard::restore_with(Arc::clone(&settings), files(OLD), &bytes).unwrap();
+    let restore = || Shard::restore(Arc::clone(&settings), files(OLD), &bytes).unwrap();
     (world.server, world.backup) = (restore(), restore());
     assert!(world.server.awaits_settings());
     world.reload(&new, &files(OLD));
@@ -207,7 +207,7 @@ fn running_download_keeps_old_file_and_next_gets_new() {
     assert_eq!(body(&world.take_received(idle)), [OLD; 10]);
     let new = files(NEW);
     world.reload(&config(), &new);
-    assert!(world.server.has_former_services());
+    assert!(world.server.has_retired_services());
     // The busy client sends its next request before it has received the whole response.
     world.get(busy, "/small");
     world.get(idle, "/small");
@@ -237,8 +237,8 @@ fn node_without_old_files_resets_only_their_downloads() {
     let missing: Vec<u16> = world.server.services_without_files().collect();
     assert_eq!((missing.len(), world.backup.services_without_files().count()), (1, 0));
     let (now, mut out) = (world.now(), Recorder::default());
-    world.server.forsake(now, missing[0], &mut out);
-    world.backup.forsake(now, missing[0], &mut CountingEgress::default());
+    world.server.abort_downloads(now, missing[0], &mut out);
+    world.backup.abort_downloads(now, missing[0], &mut CountingEgress::default());
     world.to_clients.extend(out.packets);
     world.get(idle, "/small");
     world.send_bytes(echo, b"here");

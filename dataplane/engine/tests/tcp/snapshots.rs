@@ -26,7 +26,7 @@ fn small() -> SettingsBuilder {
 
 /// Restores a shard in steps of about `budget_bytes`.
 fn restored(config: SettingsBuilder, bytes: &[u8], budget_bytes: usize) -> Shard {
-    let begun = Restoring::begin_with(config.build().unwrap(), content(), bytes);
+    let begun = Restoring::begin(config.build().unwrap(), content(), bytes);
     let mut shard = begun.expect("a saved shard must be restorable");
     let mut slices = [bytes.to_vec()].into();
     while shard.restore_slice(&mut slices, budget_bytes).expect("the slice must be valid") {}
@@ -126,7 +126,7 @@ fn clock_near_the_end_of_its_range_is_rejected() {
 
 #[test]
 fn sections_of_a_later_release_are_skipped() {
-    let original = saved(&Shard::with_settings(0, small().build().unwrap(), content()));
+    let original = saved(&Shard::new(0, small().build().unwrap(), content()));
     let (mut counters, mut extended) = (Vec::new(), original.clone());
     let mut body = Writer::new(&mut counters);
     body.bytes(b"counter_of_a_later_release");
@@ -154,7 +154,7 @@ fn version_mismatch_is_reported_in_error_message() {
 #[test]
 fn flow_division_is_restored_from_snapshot() {
     let config = small().with(|it| it.shards = 2);
-    let mut bytes = saved(&Shard::with_settings(1, config.clone().build().unwrap(), content()));
+    let mut bytes = saved(&Shard::new(1, config.clone().build().unwrap(), content()));
     assert_eq!(restored(config.clone(), &bytes, 1).division(), Division::Remainder);
     // The previous release writes only the shard index, without the flag.
     bytes[2..4].copy_from_slice(&1_u16.to_le_bytes());
@@ -182,8 +182,7 @@ fn slices_are_limited_by_their_budget() {
     }
     assert!(bytes.len() > 6 * BUDGET_BYTES);
 
-    let mut restoring =
-        Restoring::begin_with(config().build().unwrap(), content(), &bytes).unwrap();
+    let mut restoring = Restoring::begin(config().build().unwrap(), content(), &bytes).unwrap();
     let mut slices = [bytes.clone()].into();
     for _ in 0..bytes.len() / BUDGET_BYTES {
         assert_eq!(restoring.restore_slice(&mut slices, BUDGET_BYTES), Ok(true));

@@ -136,7 +136,7 @@ impl Node {
             it.pool_blocks = 64;
             it.tx_segments = 64;
         });
-        let mut shard = Shard::with_settings(0, config.build().unwrap(), Arc::default());
+        let mut shard = Shard::new(0, config.build().unwrap(), Arc::default());
         for &byte in keys.iter().rev() {
             shard.add_ticket_key(Instant::ZERO, &Secret::new([byte; 32]));
         }

@@ -130,7 +130,7 @@ impl Prober {
         let config = config(targets.len() as u32, seed);
         Prober {
             owners: vec![NO_OWNER; config.max_connections as usize].into(),
-            shard: Shard::with_settings(
+            shard: Shard::new(
                 0,
                 config.build().expect("the settings should be valid"),
                 Arc::new(Content::default()),

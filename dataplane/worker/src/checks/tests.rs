@@ -112,7 +112,7 @@ impl World {
             now_us: 0,
             prober: Prober::new(Arc::clone(&findings), lan(), 7),
             findings,
-            backend: Shard::with_settings(0, config.build().unwrap(), Arc::new(Content::default())),
+            backend: Shard::new(0, config.build().unwrap(), Arc::new(Content::default())),
             script,
             to_prober: Wire::default(),
             accepted: 0,

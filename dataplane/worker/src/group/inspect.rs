@@ -204,7 +204,7 @@ impl<N: Nic> Group<N> {
             scanned += 1;
             next.from = connection.id + 1;
             // A connection to a backend is listed as part of its client's entry.
-            if !slot.shard.is_server_leg(ConnectionId(connection.id)) {
+            if !slot.shard.is_backend_leg(ConnectionId(connection.id)) {
                 connections.push((slot.index, listed_connection(&slot.shard, connection, lag_us)));
             }
         }
@@ -260,7 +260,7 @@ fn removed_name(shard: &Shard, indices: (u16, u16)) -> Option<String> {
 }
 
 fn services<F>(slot: &Slot<F>) -> Vec<ServiceSummary> {
-    let services = slot.shard.services_of_today().enumerate();
+    let services = slot.shard.usage_by_service().enumerate();
     let summary = services.map(|(index, (usage, blocks))| {
         let (mut guard, cookies) = slot.guard.of_service(index);
         guard.refused.add(&usage.refused);
@@ -279,13 +279,13 @@ fn listed_connection(shard: &Shard, client: ConnectionInfo, lag_us: u64) -> List
         ..info
     };
 
-    let backend_index = shard.server_place(id);
+    let backend_index = shard.backend_indices(id);
     let standby = shard.standby_of(id);
     let standby_index = backend_index.map(|(pool, _)| pool).zip(standby);
     ListedConnection {
         client: adjust_for_lag(client),
         original_client: shard.client_behind(id),
-        backend: shard.server_leg(id).map(adjust_for_lag),
+        backend: shard.backend_leg(id).map(adjust_for_lag),
         backend_index,
         removed_backend: backend_index.and_then(|indices| removed_name(shard, indices)),
         coverage: shard.coverage(id),
@@ -323,7 +323,7 @@ impl<N: Nic> Group<N> {
             let (config, content) = slot.shard.current_settings();
             let mut bytes = Vec::new();
             slot.shard.save(&mut bytes);
-            let copy = Shard::restore_with(config.clone(), content, &bytes).ok()?;
+            let copy = Shard::restore(config.clone(), content, &bytes).ok()?;
             copies.insert(copy, &config);
         }
         self.apply_to(&mut copies).ok()?;

@@ -194,7 +194,7 @@ impl<F: Frame> Monitor<F> {
 
         let all_applied = replica.apply_findings(&self.findings, io, |command, check, io| {
             if let Some(Checker { prober, .. }) = &self.checker {
-                let fault = check.and_then(|check| prober.fault(check, command.server));
+                let fault = check.and_then(|check| prober.fault(check, command.backend));
                 watch::report(now_us, command, fault, io);
             }
         });

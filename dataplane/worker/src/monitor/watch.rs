@@ -1,6 +1,6 @@
 //! Health check events, which the main worker emits on behalf of all workers.
 
-use engine::shard::{ServerChange, ServerOrder};
+use engine::shard::{BackendChange, BackendUpdate};
 
 use crate::checks::{Fault, Findings};
 use crate::events::Event;
@@ -26,16 +26,16 @@ struct Pool {
 /// Emits the event for a backend state change that the primary's health checks detected.
 pub(super) fn report<N: Nic>(
     now_us: u64,
-    command: &ServerOrder,
+    command: &BackendUpdate,
     fault: Option<Fault>,
     io: &mut Io<N>,
 ) {
-    let ServerOrder { pool, server: backend, change, .. } = *command;
+    let BackendUpdate { pool, backend, change, .. } = *command;
     let fault = fault.unwrap_or(Fault::NoResponse);
     io.events.emit(
         now_us,
         match change {
-            ServerChange::Down => Event::BackendDown { pool, backend, fault },
+            BackendChange::Down => Event::BackendDown { pool, backend, fault },
             _ => Event::BackendUp { pool, backend },
         },
     );

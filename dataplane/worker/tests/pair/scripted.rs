@@ -35,7 +35,7 @@ fn backup_with(log: &[Vec<u8>]) -> (Manual, Workers<MemoryNic, AnyControl>, Wire
 /// Returns the datagrams of a log with `steps` steps without segments, followed by the shard's digest.
 fn log_of(steps: u64) -> Vec<Vec<u8>> {
     let config = shard_config().build().unwrap();
-    let mut shard = Shard::with_settings(0, config, Arc::default());
+    let mut shard = Shard::new(0, config, Arc::default());
     let mut session = Session::new(SessionConfig::for_datagrams(0, MAX_DATAGRAM));
     session.open(Epoch(1), Incarnation(100), Incarnation(101), &protection());
     for step in 1..=steps {

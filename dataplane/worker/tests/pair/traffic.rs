@@ -4,7 +4,7 @@ use contract::Role;
 use engine::addr::Endpoint;
 use engine::seq::SeqNumber;
 use engine::settings::{Keepalive, SettingsBuilder};
-use engine::shard::{ConnectionEnd, ServerChange, ServerOrder};
+use engine::shard::{BackendChange, BackendUpdate, ConnectionEnd};
 use engine::tcp::State;
 use engine::wire::tcp::Flags;
 use engine::wire::{checksum, ipv4};
@@ -121,7 +121,7 @@ fn closed_connection_is_logged_once_with_its_bytes() {
     world.run_for(1_500_000);
     let end = only_ended(&world, 0);
     assert_eq!((end.bytes_in, end.bytes_out, end.why.name()), (5, 0, "client_closed"));
-    assert_eq!((end.flow.remote, end.server), (Endpoint::new(TEST_HOST, 4000), Some((0, 0))));
+    assert_eq!((end.flow.remote, end.backend), (Endpoint::new(TEST_HOST, 4000), Some((0, 0))));
     assert!(
         (100_000..lasted_us).contains(&end.lasted_us),
         "the duration should end when both endpoints have closed: {end:?}"
@@ -148,7 +148,7 @@ fn end_reason_is_logged() {
     assert_eq!(reason(63, &reset), "client_reset");
     let disabled = |world: &mut World, _| {
         let command =
-            ServerOrder { pool: 0, server: 0, change: ServerChange::Weight(0), ends: true };
+            BackendUpdate { pool: 0, backend: 0, change: BackendChange::Weight(0), ends: true };
         assert_eq!(world.query(0, |to| Query::Backend(command, to)), [true]);
         // The end is logged after the last round of resets, which this client never confirms.
         world.run_for(10_000_000);

@@ -65,7 +65,7 @@ impl Server {
             it.services = services;
             it.isn_key = [3; 16];
         });
-        let shard = Shard::with_settings(0, config.build().unwrap(), Arc::new(Content::default()));
+        let shard = Shard::new(0, config.build().unwrap(), Arc::new(Content::default()));
         Server { wire, shard }
     }
 

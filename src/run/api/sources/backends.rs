@@ -10,7 +10,7 @@ use std::{
 use admin::{BackendCommand, RequestError, Unavailable, UnreachedGroup};
 use crossbeam::channel::Receiver;
 use engine::settings::PoolSettings;
-use engine::shard::{ServerChange, ServerOrder, Staleness};
+use engine::shard::{BackendChange, BackendUpdate, Staleness};
 use runner::PeerCommand;
 use tracing::{info, warn};
 use worker::{
@@ -206,8 +206,8 @@ impl Sources {
             };
             staleness = cleared;
         }
-        let change = ServerChange::Weight(weight);
-        let shard_command = ServerOrder { pool, server: backend, change, ends: command.reset };
+        let change = BackendChange::Weight(weight);
+        let shard_command = BackendUpdate { pool, backend, change, ends: command.reset };
         for worker in self.workers_of(group) {
             if !send_query(worker, |reply| Query::Backend(shard_command, reply))? {
                 return Ok(false);

@@ -131,7 +131,7 @@ pub(in crate::relay) fn drop_backend(cx: &mut RelayContext<'_>, client: u32, bac
         relay.other = NONE;
     }
     let Some(tcb) = cx.slots.tcb_mut(backend) else { return };
-    cx.shared.buffers.blocks.bill(tcb.service);
+    cx.shared.buffers.blocks.charge_to(tcb.service);
     tcb.recv.clear(&mut cx.shared.buffers.blocks);
     if is_closed(tcb) {
         return;

@@ -82,7 +82,7 @@ pub(super) fn queue_journal(
     pool: &PoolSettings,
 ) -> Option<u64> {
     if let (Some(covered), Some(tcb)) = (cx.replays.covered(client), cx.slots.tcb_mut(backend)) {
-        cx.shared.buffers.blocks.bill(tcb.service);
+        cx.shared.buffers.blocks.charge_to(tcb.service);
         let before = tcb.send.len();
         let fits = covered.journal.replay(&mut tcb.send, &mut cx.shared.buffers, covered.scratch);
         cx.shared.work.charge(crate::work::bytes((tcb.send.len() - before) as usize));
@@ -137,7 +137,7 @@ fn set_coverage(cx: &mut RelayContext<'_>, client: u32, coverage: Coverage) {
 /// Frees a client's journal, which turns the relay into an ordinary relay.
 fn drop_journal(cx: &mut RelayContext<'_>, client: u32) {
     let Some(tcb) = cx.slots.tcb(client) else { return };
-    cx.shared.buffers.blocks.bill(tcb.service);
+    cx.shared.buffers.blocks.charge_to(tcb.service);
     transition(cx, client, Transition::EndReplay);
     cx.replays.fold_into(client, &mut cx.shared.digest);
 }

@@ -221,7 +221,7 @@ impl Replays {
         input: &mut Reader<'_>,
     ) -> Result<(), SnapshotError> {
         let what = "client replay state";
-        pool.bill(slots.tcb(id).ok_or_else(|| input.invalid(what, id.into()))?.service);
+        pool.charge_to(slots.tcb(id).ok_or_else(|| input.invalid(what, id.into()))?.service);
         let mut status = Status {
             coverage: input.one_of(&Coverage::ALL, what)?,
             losses: input.u8(what)?,

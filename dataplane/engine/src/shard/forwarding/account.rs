@@ -12,11 +12,11 @@ use crate::time::Instant;
 pub struct ForwardedInfo {
     pub id: u32,
     pub client: Flow,
-    pub server: Flow,
+    pub backend: Flow,
     /// The name of the service, or an empty string if a reload removed the service.
     pub service_name: String,
     /// The indices of the pool and the backend.
-    pub server_place: (u16, u16),
+    pub backend_indices: (u16, u16),
     pub half_open: bool,
     /// Whether the connection is closed and is kept only to forward late packets.
     pub closed: bool,
@@ -28,7 +28,7 @@ pub struct ForwardedInfo {
 
 impl Shard {
     /// Applies traffic reports. Replicated like a step, but sends no packets.
-    pub fn take_forward_reports(
+    pub fn apply_forward_reports(
         &mut self,
         now: Instant,
         reports: impl Iterator<Item = (u32, ForwardReport)>,
@@ -79,9 +79,9 @@ impl Shard {
             Some(ForwardedInfo {
                 id,
                 client: connection.client,
-                server: connection.server,
+                backend: connection.backend,
                 service_name: service.map(|service| service.name.clone()).unwrap_or_default(),
-                server_place: (connection.pool, connection.index),
+                backend_indices: (connection.pool, connection.index),
                 half_open: connection.half_open,
                 closed: connection.closed,
                 reported: account.sum,

@@ -22,7 +22,7 @@ impl Shard {
 
     /// Returns the number of table entries that have ever been used, and the table's capacity.
     #[must_use]
-    pub fn forwarded_places(&self) -> (usize, usize) {
+    pub fn forwarded_entries(&self) -> (usize, usize) {
         (self.forwarding.all().len(), self.forwarding.capacity())
     }
 
@@ -64,9 +64,9 @@ impl Shard {
 
     /// Returns the flow on which to forward an ICMP error to the sender of the segment that caused it.
     #[must_use]
-    pub fn way_back(&self, flow: &Flow) -> Option<&Flow> {
-        let Origin { id, from_server: from_backend } = self.forwarded_of_flow(flow)?;
+    pub fn return_flow(&self, flow: &Flow) -> Option<&Flow> {
+        let Origin { id, from_backend } = self.forwarded_of_flow(flow)?;
         let connection = self.forwarded(id)?;
-        Some(if from_backend { &connection.client } else { &connection.server })
+        Some(if from_backend { &connection.client } else { &connection.backend })
     }
 }

@@ -72,12 +72,12 @@ impl ForwardedView<'_> {
 
     #[must_use]
     pub fn idle_timeout_us(&self) -> Option<u64> {
-        self.shard.forwarded_patience(self.id).0
+        self.shard.forwarded_timeouts(self.id).0
     }
 
     #[must_use]
     pub fn keepalive(&self) -> Keepalive {
-        self.shard.forwarded_patience(self.id).1
+        self.shard.forwarded_timeouts(self.id).1
     }
 
     /// Returns how long a backend may take to respond to the SYN, or 0 if the pool no longer exists.

@@ -72,7 +72,7 @@ struct Fixture {
 
 impl Fixture {
     fn new(port: u16, timestamp: Option<u32>) -> Fixture {
-        let shard = Shard::with_settings(0, config(), Arc::new(Content::default()));
+        let shard = Shard::new(0, config(), Arc::new(Content::default()));
         let mut fixture = Fixture { shard, port, timestamp, now_us: 9_000_000 };
         fixture.send(Flags::SYN, ISN, b"");
         fixture
@@ -134,7 +134,7 @@ impl Fixture {
     fn copy(&self) -> Shard {
         let mut bytes = Vec::new();
         self.shard.save(&mut bytes);
-        Shard::restore_with(config(), Arc::new(Content::default()), &bytes)
+        Shard::restore(config(), Arc::new(Content::default()), &bytes)
             .expect("a saved shard must be restorable")
     }
 
@@ -144,7 +144,7 @@ impl Fixture {
         let second = self.now_us / 1_000_000;
         self.shard.shared.challenges =
             ChallengeLimit { second, allowed: 5, sent: 5, suspicious: per_second };
-        assert!(self.shard.is_beset(self.now()));
+        assert!(self.shard.is_under_attack(self.now()));
     }
 }
 
@@ -197,7 +197,7 @@ proptest! {
         let bytes = peer_segment.to_bytes();
         let mut segments = [verified(&bytes)];
         prop_assert!(!fixture.shard.look_up(&mut segments));
-        let guard = Guard::with_settings(&config(), 1);
+        let guard = Guard::new(&config(), 1);
         let verdict = guard.screen_known(&fixture.shard, fixture.now(), &segments[0], true);
         prop_assert!(!matches!(verdict, Verdict::Answer(_)));
         if verdict == Verdict::Log {
@@ -219,7 +219,7 @@ proptest! {
 fn forged_segments_are_dropped_and_genuine_ones_logged() {
     let mut fixture = Fixture::in_state(1, None);
     fixture.exhaust_challenges();
-    let (now, guard) = (fixture.now(), Guard::with_settings(&config(), 1));
+    let (now, guard) = (fixture.now(), Guard::new(&config(), 1));
     let (seq, ack) = (fixture.tcb().rcv_nxt, fixture.tcb().snd_nxt);
     let verdict = |flags: Flags, seq: SeqNumber, ack: SeqNumber, payload: &[u8], first: bool| {
         let (port, payload) = (fixture.port, payload.to_vec());
@@ -256,16 +256,16 @@ fn forged_segments_are_dropped_and_genuine_ones_logged() {
 #[test]
 fn screening_applies_only_during_flooded_second() {
     let mut fixture = Fixture::in_state(1, None);
-    assert!(!fixture.shard.is_beset(fixture.now()));
+    assert!(!fixture.shard.is_under_attack(fixture.now()));
     let limit = config().tcp.challenge_acks_per_second;
     for number in 0..limit {
-        assert!(!fixture.shard.is_beset(fixture.now()), "{number}");
+        assert!(!fixture.shard.is_under_attack(fixture.now()), "{number}");
         let seq = fixture.tcb().rcv_nxt + 70_000 + number;
         let before = fixture.now_us;
         fixture.send(Flags::RST, seq.0, b"");
         fixture.now_us = before;
     }
-    assert!(fixture.shard.is_beset(fixture.now()));
+    assert!(fixture.shard.is_under_attack(fixture.now()));
     fixture.now_us += 1_000_000;
-    assert!(!fixture.shard.is_beset(fixture.now()));
+    assert!(!fixture.shard.is_under_attack(fixture.now()));
 }

@@ -6,7 +6,7 @@ mod sticky;
 mod transparent;
 
 use engine::settings::{AtLimit, Balance, PoolMode, Rate, SettingsBuilder, StandbySettings};
-use engine::shard::ServerChange;
+use engine::shard::BackendChange;
 
 use crate::relay::net::{backend_addr, relay_config};
 use rig::{Rig, SHARDS};
@@ -99,7 +99,7 @@ fn queued_clients_are_served_in_order_of_arrival() {
 fn queued_clients_are_reset_when_the_last_backend_goes_down() {
     let mut rig = rig(1, |config| limit_backends(config, 1));
     rig.connect(12);
-    rig.change(0, ServerChange::Down);
+    rig.change(0, BackendChange::Down);
     assert_eq!(rig.open_clients(), 1);
 }
 
@@ -126,10 +126,10 @@ fn single_writer_changes_in_order_and_fails_back_only_on_request() {
         });
         rig.connect(8);
         assert_eq!(rig.spread(), [8, 0, 0]);
-        rig.change(0, ServerChange::Down);
+        rig.change(0, BackendChange::Down);
         rig.connect(8);
         assert_eq!((rig.spread(), rig.open_clients()), ([0, 0, 8], 8));
-        rig.change(0, ServerChange::Up);
+        rig.change(0, BackendChange::Up);
         rig.fail_over();
         rig.config.pools[0].backends.swap(0, 1);
         rig.reload();
@@ -143,7 +143,7 @@ fn new_writer_gets_no_client_until_every_shard_has_confirmed() {
     let mut rig = rig(2, |it| it.pools[0].balance = Balance::SingleWriter { failback: false });
     rig.connect(8);
     rig.unconfirmed = Some(2);
-    rig.change(0, ServerChange::Weight(0));
+    rig.change(0, BackendChange::Weight(0));
     rig.connect(8);
     assert_eq!(rig.spread(), [0; 3]);
     rig.unconfirmed = None;
@@ -155,7 +155,7 @@ fn new_writer_gets_no_client_until_every_shard_has_confirmed() {
 fn writer_that_moves_or_is_removed_loses_its_connections() {
     let mut rig = rig(2, |it| it.pools[0].balance = Balance::SingleWriter { failback: false });
     rig.connect(8);
-    rig.change(0, ServerChange::Address(backend_addr(2).into()));
+    rig.change(0, BackendChange::Address(backend_addr(2).into()));
     rig.connect(8);
     assert_eq!(rig.spread(), [0, 0, 8]);
     rig.config.pools[0].backends.remove(0);
@@ -168,8 +168,8 @@ fn writer_that_moves_or_is_removed_loses_its_connections() {
 fn order_of_recovery_does_not_decide_the_writer() {
     let mut rig = rig(3, |it| it.pools[0].balance = Balance::SingleWriter { failback: false });
     rig.connect(4);
-    (0..3).for_each(|backend| rig.change(backend, ServerChange::Down));
-    [2, 1].into_iter().for_each(|backend| rig.change(backend, ServerChange::Up));
+    (0..3).for_each(|backend| rig.change(backend, BackendChange::Down));
+    [2, 1].into_iter().for_each(|backend| rig.change(backend, BackendChange::Up));
     rig.connect(4);
     assert_eq!(rig.spread(), [0, 4, 0]);
 }
@@ -179,9 +179,9 @@ fn renamed_pool_keeps_its_writer_even_if_only_one_shard_has_used_it() {
     for earlier_clients in 1..8 {
         let mut rig = rig(2, |it| it.pools[0].balance = Balance::SingleWriter { failback: false });
         rig.connect(earlier_clients);
-        rig.change(0, ServerChange::Down);
+        rig.change(0, BackendChange::Down);
         rig.connect(1);
-        rig.change(0, ServerChange::Up);
+        rig.change(0, BackendChange::Up);
         rig.config.pools[0].name = "renamed".into();
         rig.reload();
         rig.connect(4);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use engine::settings::{Balance, PoolMode, SettingsBuilder, StandbySettings};
-use engine::shard::{ForwardChange, ServerChange, ServerOrder};
+use engine::shard::{BackendChange, BackendUpdate, ForwardChange};
 use engine::time::Instant;
 
 use super::rig::Rig;
@@ -31,7 +31,7 @@ fn report_for_all(rig: &mut Rig, change: ForwardChange) {
     rig.apply(|shard, now, _| {
         let changes: Vec<_> =
             shard.forwarded_connections(0).map(|info| (info.id, change)).collect();
-        shard.take_forward_changes(now, changes.into_iter());
+        shard.apply_forward_changes(now, changes.into_iter());
     });
 }
 
@@ -50,9 +50,10 @@ fn replace_pool(rig: &mut Rig) {
 fn disable_removed(rig: &mut Rig, name: &str) {
     rig.apply(|shard, now, out| {
         let found = shard.removed_backends().find(|(removed, _)| removed.config.name == name);
-        if let Some((pool, server)) = found.map(|(removed, _)| removed.indices) {
-            let command = ServerOrder { pool, server, change: ServerChange::Weight(0), ends: true };
-            shard.take_order(now, &command, out);
+        if let Some((pool, backend)) = found.map(|(removed, _)| removed.indices) {
+            let command =
+                BackendUpdate { pool, backend, change: BackendChange::Weight(0), ends: true };
+            shard.update_backend(now, &command, out);
         }
     });
 }
@@ -149,7 +150,7 @@ fn backend_with_a_host_name_is_recognized_before_it_is_resolved() {
         config.pools[0].backends[1].weight = 0;
     });
     let original = rig.config.clone();
-    rig.change(0, ServerChange::Address(super::backend_addr(0).into()));
+    rig.change(0, BackendChange::Address(super::backend_addr(0).into()));
     rig.connect(3);
 
     remove_first(&mut rig);
@@ -168,8 +169,8 @@ fn recovery_resets_a_removed_backup() {
         remove_first(&mut rig);
         remove_first(&mut rig);
 
-        let command = ServerOrder { pool: 0, server: 0, change: ServerChange::Up, ends: true };
-        rig.apply(|shard, now, out| shard.take_order(now, &command, out));
+        let command = BackendUpdate { pool: 0, backend: 0, change: BackendChange::Up, ends: true };
+        rig.apply(|shard, now, out| shard.update_backend(now, &command, out));
         assert_eq!(removed(&mut rig), "back/a=0 back/b=2");
     }
 }

@@ -10,7 +10,7 @@ use engine::hash::{Division, flow_hash};
 use engine::ledger::Ledger;
 use engine::service::ByteStream;
 use engine::settings::SettingsBuilder;
-use engine::shard::{ConnectionId, ServerChange, ServerOrder, Shard};
+use engine::shard::{BackendChange, BackendUpdate, ConnectionId, Shard};
 use engine::tcp::State;
 use engine::time::Instant;
 
@@ -45,8 +45,7 @@ pub struct Rig {
 impl Rig {
     pub fn new(group: SettingsBuilder) -> Rig {
         let group = group.with(|it| it.shards = SHARDS).build().unwrap();
-        let new =
-            |index| [(); 2].map(|()| Shard::with_settings(index, Arc::clone(&group), content()));
+        let new = |index| [(); 2].map(|()| Shard::new(index, Arc::clone(&group), content()));
         let mut rig = Rig {
             config: SettingsBuilder::clone(&group),
             unconfirmed: None,
@@ -56,7 +55,7 @@ impl Rig {
             ledger: Arc::new(Ledger::new(&group)),
             backups_ledger: Arc::new(Ledger::new(&group)),
             shards: (0..SHARDS).map(new).collect(),
-            guards: (0..SHARDS).map(|_| Guard::with_settings(&group, 1)).collect(),
+            guards: (0..SHARDS).map(|_| Guard::new(&group, 1)).collect(),
             endpoints: endpoints(),
             to_endpoints: Vec::new(),
             clients: 0,
@@ -134,10 +133,10 @@ impl Rig {
     }
 
     /// Applies a change to one shard at a time.
-    pub fn change(&mut self, backend: u16, change: ServerChange) {
-        let command = ServerOrder { pool: 0, server: backend, change, ends: false };
+    pub fn change(&mut self, backend: u16, change: BackendChange) {
+        let command = BackendUpdate { pool: 0, backend, change, ends: false };
         for index in (0..SHARDS.into()).rev() {
-            self.input(index, |shard, now, out| shard.take_order(now, &command, out));
+            self.input(index, |shard, now, out| shard.update_backend(now, &command, out));
             self.settle();
         }
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use engine::addr::Addr;
 use engine::settings::{Balance, PoolMode, SettingsBuilder};
-use engine::shard::{ForwardChange, ServerChange, ServerOrder, Shard};
+use engine::shard::{BackendChange, BackendUpdate, ForwardChange, Shard};
 
 use super::rig::SHARDS;
 use super::{Rig, limit_backends, rig};
@@ -55,12 +55,12 @@ fn only_the_clients_of_an_unavailable_backend_move() {
             rig.switch_over();
             assert_eq!(round(&mut rig), first);
 
-            rig.change(first[0], ServerChange::Down);
+            rig.change(first[0], BackendChange::Down);
             let moved = round(&mut rig);
             assert!(first.iter().zip(&moved).all(|(old, new)| (*old == first[0]) == (old != new)));
 
             // The first connections are still open, so some shards remember the old backends.
-            rig.change(first[0], ServerChange::Up);
+            rig.change(first[0], BackendChange::Up);
             for change_roles in [Rig::switch_over, Rig::fail_over] {
                 change_roles(&mut rig);
                 assert_eq!(round(&mut rig), moved);
@@ -114,11 +114,11 @@ fn timeout_begins_when_the_last_connection_ends() {
 fn backend_gets_no_client_until_all_shards_know_of_its_recovery() {
     let mut rig = sticky_rig(|_| ());
     rig.addresses = 12;
-    rig.change(0, ServerChange::Down);
+    rig.change(0, BackendChange::Down);
 
-    let up = ServerOrder { pool: 0, server: 0, change: ServerChange::Up, ends: false };
+    let up = BackendUpdate { pool: 0, backend: 0, change: BackendChange::Up, ends: false };
     for index in 0..2 {
-        rig.input(index, |shard, now, out| shard.take_order(now, &up, out));
+        rig.input(index, |shard, now, out| shard.update_backend(now, &up, out));
     }
     let first = round(&mut rig);
     assert!(!first.contains(&0));
@@ -153,12 +153,12 @@ fn client_leaves_a_drained_backend_and_returns_from_a_backup() {
     });
     assert_eq!(next_backend(&mut rig), 0);
 
-    rig.change(0, ServerChange::Weight(0));
+    rig.change(0, BackendChange::Weight(0));
     rig.abort(0);
     let backup = next_backend(&mut rig);
     assert!(backup > 0 && next_backend(&mut rig) == backup);
 
-    rig.change(0, ServerChange::Weight(1));
+    rig.change(0, BackendChange::Weight(1));
     assert_eq!(next_backend(&mut rig), 0);
 }
 
@@ -166,7 +166,7 @@ fn client_leaves_a_drained_backend_and_returns_from_a_backup() {
 fn drain_keeps_a_client_until_its_last_connection_ends() {
     let mut rig = sticky_rig(|_| ());
     let first = next_backend(&mut rig);
-    rig.change(first, ServerChange::Weight(0));
+    rig.change(first, BackendChange::Weight(0));
 
     // Each connection overlaps only the previous one, which is usually in another shard.
     for number in 0..9 {
@@ -189,11 +189,12 @@ fn disabled_backend_loses_a_client_whose_other_shards_are_still_connected() {
     let first = next_backend(&mut rig);
 
     // The command has not reached the shard with the first connection yet.
-    let order = ServerOrder { pool: 0, server: first, change: ServerChange::Weight(0), ends: true };
+    let order =
+        BackendUpdate { pool: 0, backend: first, change: BackendChange::Weight(0), ends: true };
     let is_busy = |shard: &Shard| shard.sticky_clients(0).flatten().count() > 0;
     let busy = rig.primaries().position(|shard| is_busy(shard)).unwrap();
     for index in (0..SHARDS.into()).filter(|index| *index != busy) {
-        rig.input(index, |shard, now, out| shard.take_order(now, &order, out));
+        rig.input(index, |shard, now, out| shard.update_backend(now, &order, out));
     }
 
     assert!((0..9).any(|_| next_backend(&mut rig) != first));
@@ -212,7 +213,7 @@ fn failed_try_moves_a_client_only_if_another_backend_accepts_it() {
         let mut rig = sticky_rig(|config| config.pools[0].mode = PoolMode::Forward);
         let first = next_backend(&mut rig);
         for &change in changes {
-            rig.apply(|shard, now, _| shard.take_forward_changes(now, [(0, change)].into_iter()));
+            rig.apply(|shard, now, _| shard.apply_forward_changes(now, [(0, change)].into_iter()));
         }
 
         rig.fail_over();
@@ -270,7 +271,7 @@ fn full_table_admits_every_client_and_evicts_unfinished_handshakes_first() {
             assert_eq!(rig.sources().len(), 20);
             for &change in changes {
                 let all = || (0..CONNECTIONS).map(|id| (id, change));
-                rig.apply(|shard, now, _| shard.take_forward_changes(now, all()));
+                rig.apply(|shard, now, _| shard.apply_forward_changes(now, all()));
             }
             rig.restart_endpoints();
         }

@@ -1,6 +1,6 @@
 //! Tests of backend commands, and that their effects survive a takeover.
 
-use engine::shard::{End, ServerChange};
+use engine::shard::{BackendChange, End};
 
 use super::MB;
 use super::net::{BACK, Exchange, Net, relay_config};
@@ -51,17 +51,17 @@ fn disabling_backend_resets_both_legs() {
 #[test]
 fn backend_that_is_down_gets_no_clients_until_it_is_up() {
     let mut net = Net::perfect(relay_config(2));
-    net.change(0, ServerChange::Down, false);
+    net.change(0, BackendChange::Down, false);
     run_exchanges(&mut net, 4);
     assert_eq!(opened(&net), [0, 4]);
     net.kill(10_000);
     run_exchanges(&mut net, 2);
     assert_eq!(opened(&net), [0, 6], "the health state must survive the takeover");
-    net.change(0, ServerChange::Up, false);
+    net.change(0, BackendChange::Up, false);
     run_exchanges(&mut net, 6);
     assert_eq!(opened(&net), [3, 9]);
-    net.change(0, ServerChange::Down, false);
-    net.change(1, ServerChange::Down, false);
+    net.change(0, BackendChange::Down, false);
+    net.change(1, BackendChange::Down, false);
     let refused = net.begin(Exchange::new(1000, 1000));
     net.run(1_000_000);
     assert_eq!(net.clients[refused].received, 0);
@@ -77,19 +77,19 @@ fn recovered_backend_can_reset_backup_connections() {
         config.pools[0].backends[1].backup = true;
         config.pools[0].backends[2].weight = 0;
         let mut net = Net::perfect(config);
-        net.change(0, ServerChange::Down, false);
+        net.change(0, BackendChange::Down, false);
         let waits =
             Exchange { up: 10, client_waits: true, backend_waits: true, ..Exchange::default() };
         let exchange = net.begin(waits);
         net.run(100_000);
         assert_eq!(opened(&net), [0, 1, 0]);
-        net.change(0, ServerChange::Up, reset_connections);
+        net.change(0, BackendChange::Up, reset_connections);
         net.run(100_000);
         assert_eq!(net.clients[exchange].end, reset_connections.then_some(End::Reset));
         let stays = net.begin(waits);
         net.run(100_000);
         assert_eq!(opened(&net), [1, 1, 0]);
-        net.change(0, ServerChange::Up, reset_connections);
+        net.change(0, BackendChange::Up, reset_connections);
         net.run(100_000);
         assert_eq!(
             net.clients[stays].end, None,

@@ -9,7 +9,7 @@ use engine::guard::{Guard, MAX_ANSWER_LEN, Verdict};
 use engine::pool::PoolCounts;
 use engine::service::ByteStream;
 use engine::settings::{Keepalive, PoolSettings, ServiceKind, ServiceSettings, SettingsBuilder};
-use engine::shard::{ConnectionId, End, Ready, ServerChange, ServerOrder, Shard};
+use engine::shard::{BackendChange, BackendUpdate, ConnectionId, End, Ready, Shard};
 use engine::time::Instant;
 use engine::wire::Checksums;
 use engine::wire::segment::Segment;
@@ -108,7 +108,7 @@ pub struct Net {
 /// Disables header prediction on a backup, so that matching digests prove that it does not affect
 /// the results.
 fn without_prediction(mut shard: Shard) -> Shard {
-    shard.take_general_way();
+    shard.disable_prediction();
     shard
 }
 
@@ -312,7 +312,7 @@ impl Net {
 
     /// Enables a guard that screens unmatched segments, as in a worker.
     pub fn enable_guard(&mut self) {
-        self.guard = Some(Guard::with_settings(&self.relay_config.clone().build().unwrap(), 64));
+        self.guard = Some(Guard::new(&self.relay_config.clone().build().unwrap(), 64));
     }
 
     /// Returns the packets that the guard admits, and transmits the guard's responses.
@@ -360,15 +360,15 @@ impl Net {
 
     /// Sets a backend's weight, as an operator command does.
     pub fn set_weight(&mut self, backend: u16, weight: u16, reset_connections: bool) {
-        self.change(backend, ServerChange::Weight(weight), reset_connections);
+        self.change(backend, BackendChange::Weight(weight), reset_connections);
     }
 
     /// Applies a backend change to the relay and its backup.
-    pub fn change(&mut self, backend: u16, change: ServerChange, reset_connections: bool) {
-        let command = ServerOrder { pool: 0, server: backend, change, ends: reset_connections };
+    pub fn change(&mut self, backend: u16, change: BackendChange, reset_connections: bool) {
+        let command = BackendUpdate { pool: 0, backend, change, ends: reset_connections };
         let mut out = Recorder::default();
-        self.relay.take_order(self.now(), &command, &mut out);
-        self.backup.take_order(self.now(), &command, &mut CountingEgress::default());
+        self.relay.update_backend(self.now(), &command, &mut out);
+        self.backup.update_backend(self.now(), &command, &mut CountingEgress::default());
         self.transmit(out);
     }
 

@@ -128,10 +128,8 @@ struct World {
 impl World {
     fn new(setup: Setup, mode: Mode) -> World {
         World {
-            shard: Shard::with_settings(0, Arc::clone(&setup.config), Arc::default()),
-            guard: setup
-                .guarded
-                .then(|| Guard::with_settings(&setup.config, MAX_SEGMENTS_PER_STEP)),
+            shard: Shard::new(0, Arc::clone(&setup.config), Arc::default()),
+            guard: setup.guarded.then(|| Guard::new(&setup.config, MAX_SEGMENTS_PER_STEP)),
             setup,
             mode,
             now_us: START_US,
@@ -286,7 +284,7 @@ impl World {
         let _unmatched = self.shard.look_up(segments);
         segments.retain(|segment| {
             let mut response = [0; MAX_ANSWER_LEN];
-            let len = match segment.is_stranger() {
+            let len = match segment.is_unmatched() {
                 true => match guard.screen(&self.shard, now, segment, &mut response) {
                     Verdict::Log => return true,
                     Verdict::Answer(len) => len,
@@ -356,7 +354,7 @@ impl World {
     fn restore(&mut self) -> Result<(), String> {
         let mut bytes = Vec::new();
         self.shard.save(&mut bytes);
-        let shard = Shard::restore_with(Arc::clone(&self.setup.config), Arc::default(), &bytes)
+        let shard = Shard::restore(Arc::clone(&self.setup.config), Arc::default(), &bytes)
             .map_err(|error| error.to_string())?;
         if shard.full_digest() != self.shard.full_digest() {
             return Err("the restored shard's digest differs from the original's".to_owned());

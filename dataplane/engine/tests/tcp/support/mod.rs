@@ -110,7 +110,7 @@ pub fn app_config(port: u16) -> SettingsBuilder {
 }
 
 pub fn shard(config: SettingsBuilder) -> Shard {
-    Shard::with_settings(0, config.build().unwrap(), content())
+    Shard::new(0, config.build().unwrap(), content())
 }
 
 pub fn saved(shard: &Shard) -> Vec<u8> {
@@ -120,7 +120,7 @@ pub fn saved(shard: &Shard) -> Vec<u8> {
 }
 
 pub fn restore(config: &SettingsBuilder, bytes: &[u8]) -> Result<Shard, SnapshotError> {
-    Shard::restore_with(config.clone().build().unwrap(), content(), bytes)
+    Shard::restore(config.clone().build().unwrap(), content(), bytes)
 }
 
 /// Copies a shard through a snapshot, and pauses wherever that is possible.
@@ -138,7 +138,7 @@ pub fn copy_of(shard: &Shard, config: &SettingsBuilder) -> Shard {
     );
 
     let mut restoring =
-        Restoring::begin_with(config.clone().build().unwrap(), content(), &slices[0]).unwrap();
+        Restoring::begin(config.clone().build().unwrap(), content(), &slices[0]).unwrap();
     while restoring.restore_slice(&mut slices, 0).expect("the snapshot must be valid") {}
     restoring.finish(&slices[0]).unwrap()
 }

@@ -159,8 +159,8 @@ fn session_of_a_retired_service_is_not_given_to_a_node_that_forbids_tls() {
     let forbidding = config().with(|it| it.forbids_tls = true).build().unwrap();
     let (content, bytes) = (rig.shard().current_settings().1, saved(rig.shard()));
     assert_eq!(rig.shard().misfit(&forbidding, &content), Some(Misfit::Tls));
-    assert!(Shard::restore_with(config().build().unwrap(), content.clone(), &bytes).is_ok());
-    assert!(Shard::restore_with(forbidding, content, &bytes).is_err());
+    assert!(Shard::restore(config().build().unwrap(), content.clone(), &bytes).is_ok());
+    assert!(Shard::restore(forbidding, content, &bytes).is_err());
 }
 
 #[test]

@@ -113,7 +113,7 @@ fn full_queue_sends_no_syn_cookies() {
     let mut rig = Rig::new(config, options);
     rig.is_paused = true;
 
-    let mut guard = Guard::with_settings(&settings, 64);
+    let mut guard = Guard::new(&settings, 64);
     let mut sends_cookie = |rig: &Rig| {
         let verdict =
             guard.screen(rig.shard(), rig.net.now, &parse(&syn), &mut [0; MAX_ANSWER_LEN]);

@@ -12,7 +12,7 @@ pub(super) fn chunk<F>(slots: &[Slot<F>], vips: &[Addr], cursor: ListCursor) -> 
     let mut direct = Vec::new();
     let next = super::scan::chunk(slots, cursor, |shard, is_forwarded, id| {
         let entry = match is_forwarded {
-            true => shard.forwarded(id).map(|entry| (entry.server, entry.is_direct())),
+            true => shard.forwarded(id).map(|entry| (entry.backend, entry.is_direct())),
             false => shard.connection_info(ConnectionId(id)).map(|info| (info.flow, false)),
         };
         match entry {

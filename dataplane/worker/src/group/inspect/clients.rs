@@ -28,5 +28,5 @@ fn entry(shard: &Shard, is_forwarded: bool, id: u32) -> Option<(Flow, bool)> {
         return Some((connection.client, !connection.is_half_open() && !connection.is_closed()));
     }
     let info = shard.connection_info(ConnectionId(id))?;
-    Some((info.flow, info.state == State::Established && !shard.is_server_leg(ConnectionId(id))))
+    Some((info.flow, info.state == State::Established && !shard.is_backend_leg(ConnectionId(id))))
 }

@@ -32,7 +32,7 @@ pub(super) fn chunk<N: Nic>(
         };
         let state = status.map_or(logged_state, |status| status.state);
         let idle_us = status.map(|status| status.idle_us);
-        let removed_backend = super::removed_name(&slot.shard, info.server_place);
+        let removed_backend = super::removed_name(&slot.shard, info.backend_indices);
         (slot.index, ListedForwarded { info, removed_backend, state, idle_us })
     }));
     let last = chunk.forwarded.last().filter(|_| chunk.forwarded.len() == CONNECTIONS_PER_CHUNK);

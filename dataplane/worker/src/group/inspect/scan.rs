@@ -33,7 +33,7 @@ pub(super) fn chunk<F>(
 
 fn table_len(shard: &Shard, is_forwarded: bool) -> u32 {
     if is_forwarded {
-        return shard.forwarded_places().0 as u32;
+        return shard.forwarded_entries().0 as u32;
     }
     let memory = shard.memory();
     if memory.connections as usize > shard.forwarded_count() { memory.max_connections } else { 0 }

@@ -78,7 +78,7 @@ impl<N: Nic> Port<N> {
                 ip_header_len: ip_len as u8,
                 payload: &[&*payload],
                 payload_len,
-                swfr: None,
+                early_commit: None,
                 quorum: false,
             };
             return packet.cut(mss, |segment| self.send_segment(now_us, segment, source, counters));

@@ -183,7 +183,7 @@ impl IncomingShard {
             return collected.add_chunk(record.body, MAX_BYTES).map_err(RefusedRecord::Transfer);
         }
         let slices = collected.end(record.body).map_err(RefusedRecord::Transfer)?;
-        let restoring = Restoring::begin_with(
+        let restoring = Restoring::begin(
             context.config.shard.clone(),
             context.config.content.clone(),
             slices.front().ok_or(RefusedRecord::Snapshot)?,

@@ -96,8 +96,7 @@ impl<N: Nic> Replica<N> {
             Some(remembered) => remembered.resume(latest.time.plus_us(age_us), &latest.common),
             None => {
                 let content = Arc::clone(&self.config.content);
-                let mut shard =
-                    Shard::with_settings(index, Arc::clone(&self.config.shard), content);
+                let mut shard = Shard::new(index, Arc::clone(&self.config.shard), content);
                 latest.common.apply_to(&mut shard);
                 (shard, Vec::new())
             }

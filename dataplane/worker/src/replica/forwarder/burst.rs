@@ -90,8 +90,11 @@ impl<N: Nic> Replica<N> {
         let Some(segment) = Plain::read(packet) else { return Some(frame) };
         let slot = &mut self.shards.slots[usize::from(slot)];
         let Some(connection) = slot.shard.forwarded(origin.id) else { return Some(frame) };
-        if !segment.is_of(if origin.from_server { &connection.server } else { &connection.client })
-        {
+        if !segment.is_of(if origin.from_backend {
+            &connection.backend
+        } else {
+            &connection.client
+        }) {
             return Some(frame);
         }
 

@@ -56,7 +56,7 @@ impl Mirror {
                 let progress =
                     [0, 1].map(|side| Progress { acked: acked[side], sent: acked[1 - side] });
                 record.mirror(
-                    [&connection.client, &connection.server],
+                    [&connection.client, &connection.backend],
                     progress,
                     connection.first_byte(),
                 );
@@ -74,7 +74,7 @@ impl Mirror {
         let (mut samples, count) = (ArrayVec::new(), self.due.min(SCAN_BATCH));
         self.due -= count;
         for _ in 0..count {
-            let id = self.next % shard.forwarded_places().0 as u32;
+            let id = self.next % shard.forwarded_entries().0 as u32;
             self.next = id + 1;
             let Some((record, connection)) = self.update(id, shard).zip(shard.forwarded(id)) else {
                 continue;
@@ -117,7 +117,7 @@ impl<F> Slot<F> {
         for sample in samples {
             let [entry, numbers @ ..] = sample.map(u32::from_be_bytes);
             let [first_byte, acked, sent] = numbers.map(SeqNumber);
-            let origin = Origin { id: entry / 2, from_server: entry % 2 == 1 };
+            let origin = Origin { id: entry / 2, from_backend: entry % 2 == 1 };
             if let Some(connection) = self.shard.forwarded_view(origin.id)
                 && connection.first_byte() == first_byte
             {
@@ -151,7 +151,7 @@ impl<N: Nic> Replica<N> {
 
             // Each interval visits enough records to complete a pass within `PASS_US`.
             if is_due && slot.shard.has_forwarded() {
-                let (records, _) = slot.shard.forwarded_places();
+                let (records, _) = slot.shard.forwarded_entries();
                 let share = records.div_ceil((PASS_US / SCAN_INTERVAL_US) as usize);
                 mirror.due = share.max(SCAN_BATCH).min(records);
             }

@@ -150,7 +150,8 @@ impl<F: Frame> Slot<F> {
         }
 
         // The backend has a socket now, or the client's RST would overtake its data.
-        let ends_wait = if origin.from_server { !segment.flags.syn() } else { segment.flags.rst() };
+        let ends_wait =
+            if origin.from_backend { !segment.flags.syn() } else { segment.flags.rst() };
         if ends_wait && connection.introduced_at().is_some() && !connection.is_closed() {
             forward_held(now_us, from, connection, io);
         }
@@ -193,14 +194,14 @@ impl<F: Frame> Slot<F> {
         let Some(origin) = self.shard.forwarded_of_flow(&error.flow) else { return Some(frame) };
         let Some(connection) = self.shard.forwarded(origin.id) else { return Some(frame) };
         if connection.is_direct() {
-            forward_error_unchanged(now_us, from, frame, connection.server.remote.addr, io);
+            forward_error_unchanged(now_us, from, frame, connection.backend.remote.addr, io);
         } else if is_unproven(connection)
-            || origin.from_server
+            || origin.from_backend
                 && self.tracker.observe_error(now_us, origin.id, error, &self.shard)
         {
             io.counters.drop_forwarded_answer += 1;
         } else {
-            let flow = if origin.from_server { &connection.client } else { &connection.server };
+            let flow = if origin.from_backend { &connection.client } else { &connection.backend };
             forward_error(now_us, from, frame, packet, flow, io);
         }
         None
@@ -231,9 +232,9 @@ fn forward_packet<N: Nic>(
     io: &mut Io<N>,
 ) {
     if connection.is_direct() {
-        forward_unchanged(now_us, from, frame, connection.server.remote.addr, io);
+        forward_unchanged(now_us, from, frame, connection.backend.remote.addr, io);
     } else {
-        let flow = if origin.from_server { &connection.client } else { &connection.server };
+        let flow = if origin.from_backend { &connection.client } else { &connection.backend };
         forward(now_us, from, frame, ip_len, flow, io);
     }
 }

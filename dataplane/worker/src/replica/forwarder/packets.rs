@@ -73,10 +73,10 @@ impl<N: Nic> Sender<'_, N> {
         flags: Flags,
         timestamps: Option<Timestamps>,
     ) {
-        let Forwarded { client, server: backend, .. } = *self.connection;
+        let Forwarded { client, backend, .. } = *self.connection;
         let (flow, to) = match side {
             CLIENT => (client, client.remote.addr),
-            _ => (self.connection.ends_at_server(), backend.remote.addr),
+            _ => (self.connection.flow_at_backend(), backend.remote.addr),
         };
         let options = Options { timestamps, ..Options::default() };
         let header = SegmentHeader { flow, seq, ack, flags, window: u16::MAX, options };
@@ -102,7 +102,7 @@ pub(in crate::replica) fn send_generated<N: Nic>(
         ip_header_len: ip_header_len(local.addr) as u8,
         payload: &[data],
         payload_len: data.len() as u16,
-        swfr: None,
+        early_commit: None,
         quorum: false,
     };
     let from = lan.source_toward(to, segment.header, from);
@@ -168,20 +168,20 @@ pub(super) fn forward_with_header<N: Nic>(
         let header = connection.header();
         let timestamps = segment.options.timestamps;
         let header_segment = SegmentHeader {
-            flow: connection.ends_at_server(),
+            flow: connection.flow_at_backend(),
             seq: first_byte - header.len() as u32,
             ack: segment.ack,
             flags: if header.is_empty() { Flags::ACK } else { Flags::ACK | Flags::PSH },
             window: segment.window,
             options: Options { timestamps, ..Options::default() },
         };
-        send_generated(now_us, from, &header_segment, &header, connection.server.remote.addr, io);
+        send_generated(now_us, from, &header_segment, &header, connection.backend.remote.addr, io);
     }
 
     match disposition {
         Disposition::RepeatHandshake => {}
         Disposition::Hold => io.held.hold(now_us, frame, ip_len, connection),
-        _ => forward(now_us, from, frame, ip_len, &connection.server, io),
+        _ => forward(now_us, from, frame, ip_len, &connection.backend, io),
     }
 }
 
@@ -189,7 +189,7 @@ pub(super) fn forward_with_header<N: Nic>(
 #[cold]
 pub(super) fn forward_held<N: Nic>(now_us: u64, from: Mac, connection: &Forwarded, io: &mut Io<N>) {
     while let Some(held) = io.held.take(connection) {
-        forward(now_us, from, held.frame, held.ip_len, &connection.server, io);
+        forward(now_us, from, held.frame, held.ip_len, &connection.backend, io);
     }
 }
 

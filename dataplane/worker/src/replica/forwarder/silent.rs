@@ -51,7 +51,7 @@ impl<N: Nic> Replica<N> {
                 continue;
             }
 
-            let (entries, _) = slot.shard.forwarded_places();
+            let (entries, _) = slot.shard.forwarded_entries();
             for id in 0..entries as u32 {
                 if slot.leads_to_writer(id) {
                     slot.tracker.reclaim(now_us, id);
@@ -65,7 +65,7 @@ impl<F> Slot<F> {
     fn continued_by(&mut self, now_us: u64, packet: &[u8]) -> Option<Origin> {
         let segment = Segment::parse(packet, Checksums::Trusted).ok()?;
         let origin = self.shard.forwarded_of(&segment)?;
-        let observed = Observed::of(origin.from_server, &segment);
+        let observed = Observed::of(origin.from_backend, &segment);
 
         let continues = !self.leads_to_writer(origin.id)
             && self.tracker.is_continued_by(now_us, origin.id, &observed);

@@ -108,7 +108,7 @@ impl Tracker {
         records: Option<Partition>,
         is_sampled: bool,
     ) {
-        let (count, _) = shard.forwarded_places();
+        let (count, _) = shard.forwarded_entries();
         *self = Tracker {
             offload: records.map(Offload::new),
             is_sampled,
@@ -148,7 +148,7 @@ impl Tracker {
 
     /// Reserves memory for the maximum number of connections that the shard can forward.
     pub fn reserve(&mut self, shard: &Shard) {
-        let (_, capacity) = shard.forwarded_places();
+        let (_, capacity) = shard.forwarded_entries();
         self.tracks.reserve(capacity.saturating_sub(self.tracks.len()));
         self.lingering.reserve(capacity.saturating_sub(self.lingering.len()));
         if capacity > 0 {
@@ -176,7 +176,7 @@ impl Tracker {
         if let Some(offload) = &mut self.offload {
             return offload.advance(now_us, origin, track, connection, segment);
         }
-        track.advance(now_us, origin.from_server, segment)
+        track.advance(now_us, origin.from_backend, segment)
     }
 
     /// Moves a connection to `state`, and queues the changes that the shard has not recorded yet.

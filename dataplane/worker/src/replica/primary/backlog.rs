@@ -182,7 +182,7 @@ impl Backlog {
         let index = service.map_or(SERVICES - 1, |service| usize::from(service) % (SERVICES - 1));
         let queue = class as usize * SERVICES + index;
 
-        self.pool.bill(queue as u16);
+        self.pool.charge_to(queue as u16);
         if (self.pool.free() as usize) < (Header::LEN + bytes.len()).div_ceil(BLOCK_BYTES) {
             return false;
         }
@@ -241,7 +241,7 @@ impl Backlog {
             Some(frame)
         });
 
-        self.pool.bill(queue as u16);
+        self.pool.charge_to(queue as u16);
         chain.consume(&mut self.pool, Header::LEN + len as usize);
         if chain.is_empty() {
             self.active &= !(1 << queue);
@@ -268,7 +268,7 @@ impl Backlog {
         }
 
         for (queue, chain) in (0..).zip(&mut self.queues) {
-            self.pool.bill(queue);
+            self.pool.charge_to(queue);
             chain.clear(&mut self.pool);
         }
         self.bulk_segments.fill(0);

@@ -4,28 +4,29 @@
 use std::collections::BTreeSet;
 
 use engine::settings::PoolSettings;
-use engine::shard::{ServerChange, ServerOrder, Shard};
+use engine::shard::{BackendChange, BackendUpdate, Shard};
 
 use crate::config::GroupConfig;
 use crate::loaded_settings::LoadedSettings;
 use crate::replica::shards::Slot;
 
 /// Returns the command that resets the backups in favor of an available backend.
-fn reset(pool: u16, server: u16) -> ServerOrder {
-    ServerOrder { pool, server, change: ServerChange::Up, ends: true }
+fn reset(pool: u16, backend: u16) -> BackendUpdate {
+    BackendUpdate { pool, backend, change: BackendChange::Up, ends: true }
 }
 
 /// Returns the reset that must accompany `command`, if any.
 pub(super) fn reset_for(
-    command: &ServerOrder,
+    command: &BackendUpdate,
     shard: &Shard,
     config: &GroupConfig,
-) -> Option<ServerOrder> {
-    let ServerOrder { pool, server, .. } = *command;
+) -> Option<BackendUpdate> {
+    let BackendUpdate { pool, backend, .. } = *command;
     let check = config.checks.checks.iter().find(|check| check.pool == pool)?;
-    let backend = config.shard.pools[usize::from(pool)].backends.get(usize::from(server))?;
-    (check.resets_backups && !backend.backup && shard.makes_available(command))
-        .then(|| reset(pool, server))
+    let is_backup =
+        config.shard.pools[usize::from(pool)].backends.get(usize::from(backend))?.backup;
+    (check.resets_backups && !is_backup && shard.makes_available(command))
+        .then(|| reset(pool, backend))
 }
 
 fn available_regular(shard: &Shard, index: u16, pool: &PoolSettings) -> Option<u16> {

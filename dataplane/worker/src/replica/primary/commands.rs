@@ -1,6 +1,6 @@
 //! Backend commands from operators and health checks. They are logged, so their effects survive a takeover.
 
-use engine::shard::{ServerChange, ServerOrder};
+use engine::shard::{BackendChange, BackendUpdate};
 
 use crate::checks::Findings;
 use crate::io::Io;
@@ -14,17 +14,17 @@ use crate::replica::input::Input;
 
 impl<N: Nic> Replica<N> {
     /// Queues a command for every shard. Returns false if this node is not active or a command queue is full.
-    pub fn queue_command(&mut self, command: ServerOrder) -> bool {
+    pub fn queue_command(&mut self, command: BackendUpdate) -> bool {
         let serves = self.ownership.serves() && !self.is_quiescing();
         let slots = &mut self.shards.slots;
         let accepted = serves && slots.iter().all(|slot| slot.commands.remaining_capacity() >= 2);
-        let needs_check = matches!(command.change, ServerChange::Address(_))
+        let needs_check = matches!(command.change, BackendChange::Address(_))
             && self.config.checks.checks.iter().any(|check| check.pool == command.pool);
         for slot in slots.iter_mut().filter(|_| accepted) {
             // A backend whose name has just been resolved is new, so it gets no client until it has passed its check.
             if needs_check && slot.shard.makes_available(&command) {
-                slot.commands.push(ServerOrder {
-                    change: ServerChange::Down,
+                slot.commands.push(BackendUpdate {
+                    change: BackendChange::Down,
                     ends: false,
                     ..command
                 });
@@ -45,9 +45,9 @@ impl<N: Nic> Replica<N> {
         for slot in &mut self.shards.slots {
             for (removed, _) in slot.shard.removed_backends() {
                 if removed.pool_name == command.pool && *removed.config == command.config {
-                    let (pool, server) = removed.indices;
-                    let change = ServerChange::Weight(0);
-                    let resolved = ServerOrder { pool, server, change, ends: command.ends };
+                    let (pool, backend) = removed.indices;
+                    let change = BackendChange::Weight(0);
+                    let resolved = BackendUpdate { pool, backend, change, ends: command.ends };
                     all_queued &= slot.commands.try_push(resolved).is_ok();
                 }
             }
@@ -62,7 +62,7 @@ impl<N: Nic> Replica<N> {
         &mut self,
         findings: &Findings,
         io: &mut Io<N>,
-        mut report: impl FnMut(&ServerOrder, Option<usize>, &mut Io<N>),
+        mut report: impl FnMut(&BackendUpdate, Option<usize>, &mut Io<N>),
     ) -> bool {
         // Pool indices may differ in settings that the shards have not applied yet.
         if !self.ownership.serves() || self.is_quiescing() || self.settings_due {
@@ -94,8 +94,8 @@ impl<N: Nic> Replica<N> {
                         continue;
                     }
 
-                    let change = if is_up { ServerChange::Up } else { ServerChange::Down };
-                    let command = ServerOrder { pool, server: backend, change, ends };
+                    let change = if is_up { BackendChange::Up } else { BackendChange::Down };
+                    let command = BackendUpdate { pool, backend, change, ends };
                     if slot.commands.try_push(command).is_err() {
                         all_queued = false;
                     } else if slot.index == 0 && has_changed {
@@ -121,7 +121,7 @@ impl<N: Nic> Replica<N> {
                 let mut reset = reset_for(&command, &self.shards.slots[index].shard, &self.config);
                 // A reset also marks its backend as up, so one record suffices for a recovery.
                 let command =
-                    reset.take_if(|_| command.change == ServerChange::Up).unwrap_or(command);
+                    reset.take_if(|_| command.change == BackendChange::Up).unwrap_or(command);
                 if !self.execute_command(index, now, &command, io) {
                     return true;
                 }
@@ -138,7 +138,7 @@ impl<N: Nic> Replica<N> {
         &mut self,
         index: usize,
         now: Now,
-        command: &ServerOrder,
+        command: &BackendUpdate,
         io: &mut Io<N>,
     ) -> bool {
         let input: Input<'_> = Input::Command(command);

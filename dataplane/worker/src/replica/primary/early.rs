@@ -61,7 +61,7 @@ pub(crate) struct PacketInfo {
 impl PacketInfo {
     /// Extracts the fields of a packet from the shard at index `shard`. Returns `None` unless the early rule applies.
     pub fn of(packet: &Outgoing<'_>, shard: usize) -> Option<PacketInfo> {
-        let connection = packet.swfr?;
+        let connection = packet.early_commit?;
         let ip_len = usize::from(packet.ip_header_len);
         let flags = edit::flags(packet.header, ip_len);
         let mut acked = edit::acknowledgment(packet.header, ip_len);
@@ -265,7 +265,7 @@ mod tests {
                 ip_header_len: 20,
                 payload: &[],
                 payload_len: self.len,
-                swfr: Some(self.connection),
+                early_commit: Some(self.connection),
                 quorum: false,
             }
         }

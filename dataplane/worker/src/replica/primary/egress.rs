@@ -94,7 +94,7 @@ impl<N: Nic> Egress for FrameEgress<'_, N> {
 
     #[inline(always)]
     fn emit_plain<const WORDS: usize>(&mut self, packet: &PlainOutgoing<'_, WORDS>) {
-        if packet.swfr.is_some() {
+        if packet.early_commit.is_some() {
             return packet.in_full(|packet| self.emit(packet));
         }
         self.counters.packets += 1;
@@ -112,7 +112,7 @@ impl<N: Nic> Egress for FrameEgress<'_, N> {
     fn emit_long(&mut self, packet: &Outgoing<'_>, mss: u16) {
         let macs = (self.source, Mac::default());
         // Under the early rule, the send decision is made for each individual segment.
-        let frame = if packet.swfr.is_none() {
+        let frame = if packet.early_commit.is_none() {
             gso_frame(&mut self.lan.nic, packet, macs, mss)
         } else {
             None
@@ -126,7 +126,7 @@ impl<N: Nic> Egress for FrameEgress<'_, N> {
     /// Leases must end in order, so only the packets of one gate queue use them.
     fn wants_lease(&self, packet: &Outgoing<'_>) -> bool {
         packet.payload_len >= MIN_LEASED_BYTES
-            && packet.swfr.is_none()
+            && packet.early_commit.is_none()
             && !packet.quorum
             && self.lan.nic.gathers()
     }

@@ -441,7 +441,9 @@ impl<N: Nic> Replica<N> {
         }
         let limit = &mut io.limits.icmp_errors;
         let queued = self.shards.slot_mut(shard).is_some_and(|slot| {
-            slot.shard.heeds(&error) && limit.allows(now_us) && slot.errors.try_push(error).is_ok()
+            slot.shard.accepts_error(&error)
+                && limit.allows(now_us)
+                && slot.errors.try_push(error).is_ok()
         });
         io.counters.icmp_errors += u64::from(queued);
         io.counters.drop_icmp_error += u64::from(!queued);

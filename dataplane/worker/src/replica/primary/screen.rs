@@ -46,7 +46,7 @@ impl<N: Nic> Screen<'_, N> {
         first: usize,
     ) -> u64 {
         let mut refused = 0;
-        let flooded = shard.is_beset(now);
+        let flooded = shard.is_under_attack(now);
         for number in first..waiting.len() {
             if waiting[number].slot != NO_SLOT && !flooded {
                 continue;

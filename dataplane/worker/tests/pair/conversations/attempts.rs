@@ -1,7 +1,7 @@
 //! Relayed and forwarded clients get the same result when something changes between two attempts.
 
 use engine::settings::{PoolMode, SettingsBuilder};
-use engine::shard::ServerChange;
+use engine::shard::BackendChange;
 use engine::wire::tcp::Flags;
 
 use super::cases::{ping_pong, refused};
@@ -35,12 +35,12 @@ fn client_waits_while_no_backend_is_available() {
             config.pools[0].retries = retries;
             let mut rig = refused_once(&config);
 
-            rig.command(0, ServerChange::Weight(0), resets);
+            rig.command(0, BackendChange::Weight(0), resets);
             rig.filter = Box::new(|_| None);
             rig.run_ms(2_400);
             assert_eq!((rig.client.end, rig.backend.received.len()), (None, 0), "{mode:?}");
 
-            rig.command(0, ServerChange::Weight(1), false);
+            rig.command(0, BackendChange::Weight(1), false);
             assert!(ping_pong(&mut rig, 1_000), "{mode:?} with {retries:?} retries");
             assert_eq!(attempts(&mut rig, 0), 2, "{mode:?}");
         }
@@ -54,7 +54,7 @@ fn rounds_without_a_backend_use_up_the_retries() {
         config.pools[0].retries = Some(2);
         let mut rig = refused_once(&config);
 
-        rig.command(0, ServerChange::Weight(0), false);
+        rig.command(0, BackendChange::Weight(0), false);
         assert!(!rig.run_until(1_700, |rig| rig.client.end.is_some()), "{mode:?}");
         assert!(rig.run_until(400, |rig| rig.client.end.is_some()), "{mode:?}");
     }
@@ -96,7 +96,7 @@ fn retry_joins_the_queue_if_the_next_backend_is_full() {
         let queued: u64 = rig.world.shards(0).iter().map(|shard| shard.pools[0].0.queued).sum();
         assert_eq!((queued, rig.client.end), (1, None), "{mode:?}");
 
-        rig.command(1, ServerChange::Weight(1), true);
+        rig.command(1, BackendChange::Weight(1), true);
         assert!(ping_pong(&mut rig, 100), "{mode:?}");
         assert_eq!(attempts(&mut rig, 0), 2, "{mode:?}");
     }

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use engine::addr::Addr;
 use engine::seq::SeqNumber;
 use engine::settings::{Keepalive, PoolMode, SettingsBuilder};
-use engine::shard::{End, ServerChange};
+use engine::shard::{BackendChange, End};
 use engine::wire::segment::Segment;
 use engine::wire::tcp::Flags;
 use worker::Event;
@@ -215,7 +215,7 @@ fn bare_ack_of_the_syn_does_not_reset_the_backend() {
 }
 
 fn disable_backend(rig: &mut Rig) {
-    rig.command(0, ServerChange::Weight(0), true);
+    rig.command(0, BackendChange::Weight(0), true);
     rig.run_ms(500);
 }
 

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use engine::addr::Endpoint;
 use engine::seq::SeqNumber;
 use engine::settings::{Keepalive, PoolMode, ProxyHeader, SettingsBuilder};
-use engine::shard::ServerChange;
+use engine::shard::BackendChange;
 use engine::wire::segment::Segment;
 use engine::wire::tcp::Flags;
 
@@ -88,7 +88,7 @@ fn crowd_on(
 fn every_endpoint_is_reset_even_if_the_primary_changes_meanwhile() {
     for failover in [None, Some(false), Some(true)] {
         let (mut rig, sockets) = crowd(|_| ());
-        rig.command(0, ServerChange::Weight(0), true);
+        rig.command(0, BackendChange::Weight(0), true);
         assert!(rig.run_until(100, |_| sockets.borrow().open.len() < 2 * CLIENTS - 100));
         assert!(sockets.borrow().open.len() > CLIENTS, "the resets should be paced");
 
@@ -105,7 +105,7 @@ fn every_endpoint_is_reset_even_if_the_primary_changes_meanwhile() {
 fn lost_resets_are_repeated() {
     let (mut rig, sockets) = crowd(|_| ());
     rig.fault_rate = 300;
-    rig.command(0, ServerChange::Weight(0), true);
+    rig.command(0, BackendChange::Weight(0), true);
     rig.run_ms(400);
     assert_ne!(sockets.borrow().open.len(), 0);
 
@@ -117,7 +117,7 @@ fn lost_resets_are_repeated() {
 fn resets_outlast_an_outage_of_the_network() {
     let (mut rig, sockets) = crowd(|_| ());
     rig.fault_rate = 1_000;
-    rig.command(0, ServerChange::Weight(0), true);
+    rig.command(0, BackendChange::Weight(0), true);
     rig.run_ms(8_000);
     assert_eq!(sockets.borrow().open.len(), 2 * CLIENTS);
 

@@ -8,7 +8,7 @@ use engine::addr::Flow;
 use engine::seq::SeqNumber;
 use engine::settings::{PoolMode, SettingsBuilder};
 use engine::shard::outdated::is_unproven;
-use engine::shard::{Forwarded, ServerChange, Shard};
+use engine::shard::{BackendChange, Forwarded, Shard};
 use engine::wire::tcp::Flags;
 
 use super::cases::{fail_over, ping_pong};
@@ -96,7 +96,7 @@ impl Usurper {
     /// Replaces the backend's socket with one whose ACK number differs by `offset`, and whose sequence number is the
     /// one that the rig's client expects. The test fails if data passes in either direction.
     pub fn install(rig: &mut Rig, offset: u32) -> Usurper {
-        let to_backend = entry(rig, 0).server;
+        let to_backend = entry(rig, 0).backend;
         let flow = Flow { local: to_backend.remote, remote: to_backend.local };
         let (seq, ack) = rig.backend.numbers();
         let numbers = (seq, ack + offset);
@@ -215,7 +215,7 @@ fn interrupted_handshake_passes_no_data_of_an_unknown_connection() {
         });
         rig.forge(Flags::SYN, (SeqNumber(1), SeqNumber(0)), &[]);
         rig.run_ms(10);
-        let Flow { local, remote } = entry(&rig, 0).server;
+        let Flow { local, remote } = entry(&rig, 0).backend;
 
         if fails_over {
             fail_over(&mut rig, false);
@@ -333,7 +333,7 @@ fn drain_and_sticky_client_outlast_failed_joins_and_a_reload() {
     remove_backup(&mut rig);
 
     // Node 1 learns of the drain only through a join that it does not complete.
-    rig.command(0, ServerChange::Weight(0), false);
+    rig.command(0, BackendChange::Weight(0), false);
     rig.run_ms(200);
     join(&mut rig, 1, 3, Role::Spare);
     let unanswered = transfer_log(&rig, 0, 4);

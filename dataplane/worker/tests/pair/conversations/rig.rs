@@ -10,7 +10,7 @@ use engine::service::ByteStream;
 use engine::settings::{
     PoolMode, PoolSettings, ProxyHeader, ServiceKind, ServiceSettings, SettingsBuilder,
 };
-use engine::shard::{ConnectionEnd, ConnectionId, End, ServerChange, ServerOrder, Shard};
+use engine::shard::{BackendChange, BackendUpdate, ConnectionEnd, ConnectionId, End, Shard};
 use engine::time::Instant;
 use engine::wire::ethernet::{ETHERTYPE_IPV4, Header};
 use engine::wire::segment::Segment;
@@ -77,7 +77,7 @@ impl Host {
             it.shards = 1;
             it.pool_blocks = 256;
         });
-        let shard = Shard::with_settings(0, config.build().unwrap(), Arc::default());
+        let shard = Shard::new(0, config.build().unwrap(), Arc::default());
         Host {
             shard,
             id: None,
@@ -218,8 +218,8 @@ impl Rig {
     }
 
     /// Sends the primary a command for a backend. With `ends`, its connections are reset.
-    pub fn command(&mut self, backend: u16, change: ServerChange, ends: bool) {
-        let command = ServerOrder { pool: 0, server: backend, change, ends };
+    pub fn command(&mut self, backend: u16, change: BackendChange, ends: bool) {
+        let command = BackendUpdate { pool: 0, backend, change, ends };
         for queries in &self.world.nodes[self.primary()].queries {
             let (sender, _receiver) = crossbeam::channel::bounded(1);
             queries.try_send(Query::Backend(command, sender)).unwrap();

@@ -62,7 +62,7 @@ impl Mirror {
     /// is set for a closed client whose data is waiting for the backends.
     pub(super) fn run(mut self, cx: &mut RelayContext<'_>, owner: u32, lingers: bool) {
         let Some(tcb) = cx.slots.tcb(owner) else { return };
-        cx.shared.buffers.blocks.bill(tcb.service);
+        cx.shared.buffers.blocks.charge_to(tcb.service);
         // A mark wakes every mirror, so even an idle one must count.
         cx.replays.work.parsed(0);
         if tcb.has(TcbFlags::ACTIVE) {

@@ -252,7 +252,7 @@ impl Standbys {
         input: &mut Reader<'_>,
     ) -> Result<(), SnapshotError> {
         let what = "standby state";
-        pool.bill(slots.tcb(id).ok_or_else(|| input.invalid(what, id.into()))?.service);
+        pool.charge_to(slots.tcb(id).ok_or_else(|| input.invalid(what, id.into()))?.service);
         let protection = match (input.bool(what)?, input.bool(what)?) {
             (false, _) => None,
             (true, true) => Some(Protection::Protected),

@@ -7,7 +7,7 @@ mod versions;
 mod work;
 
 use engine::settings::{ProxyHeader, Replay};
-use engine::shard::{Coverage, End, ReplayCause, ServerChange, ServerOrder};
+use engine::shard::{BackendChange, BackendUpdate, Coverage, End, ReplayCause};
 
 use super::net::{Exchange, Net};
 use crate::support::link::Link;
@@ -29,9 +29,9 @@ fn http(request: &str, backends: impl Into<Vec<Script>>) -> Scenario {
     scenario
 }
 
-fn command(scenario: &mut Scenario, backend: u16, change: ServerChange, reset_connections: bool) {
-    let command = ServerOrder { pool: 0, server: backend, change, ends: reset_connections };
-    scenario.net.input(|shard, now, out| shard.take_order(now, &command, out));
+fn command(scenario: &mut Scenario, backend: u16, change: BackendChange, reset_connections: bool) {
+    let command = BackendUpdate { pool: 0, backend, change, ends: reset_connections };
+    scenario.net.input(|shard, now, out| shard.update_backend(now, &command, out));
 }
 
 #[test]
@@ -257,10 +257,10 @@ fn command_after_takeover_fails_over_if_backend_recovers() {
         let mut scenario = http(GET, [serves(HALF, Vanish), serves(OTHER, Stay)]);
         scenario.net.input(|shard, now, _| shard.take_over(now));
         scenario.net.input(kick);
-        command(&mut scenario, 1, ServerChange::Down, true);
-        command(&mut scenario, 0, ServerChange::Down, true);
+        command(&mut scenario, 1, BackendChange::Down, true);
+        command(&mut scenario, 0, BackendChange::Down, true);
         scenario.run_ms(wait_ms);
-        command(&mut scenario, 1, ServerChange::Up, false);
+        command(&mut scenario, 1, BackendChange::Up, false);
         scenario.run_ms(500);
         assert_eq!((scenario.received(), scenario.client.end), (received, end));
         scenario.finish();

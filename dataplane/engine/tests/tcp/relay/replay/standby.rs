@@ -2,7 +2,7 @@
 
 use engine::settings::{PoolMode, Replay, SettingsBuilder, StandbySettings};
 use engine::shard::ReplayCause::{self, *};
-use engine::shard::{ConnectionId, End, Protection, ServerChange, Staleness};
+use engine::shard::{BackendChange, ConnectionId, End, Protection, Staleness};
 
 use super::scenario::Then::{self, Fin, Reset, Stay, Vanish};
 use super::scenario::{Scenario, Script, replay_config, serves};
@@ -585,10 +585,10 @@ fn chunked_response_survives_the_loss_of_the_active_backend_at_any_byte() {
 #[test]
 fn backend_that_was_down_becomes_stale_only_when_a_client_sends_data() {
     let mut scenario = prepare(PLAIN, "", [serves("", Stay), serves("", Stay)]);
-    command(&mut scenario, 0, ServerChange::Down, false);
+    command(&mut scenario, 0, BackendChange::Down, false);
     scenario.run_ms(100);
     assert_eq!(scenario.causes(), (Some(NoStandby), vec![None, None]));
-    command(&mut scenario, 0, ServerChange::Up, false);
+    command(&mut scenario, 0, BackendChange::Up, false);
     for _ in 0..2 {
         scenario.client.unsent.push(b'x');
         scenario.run_ms(100);

@@ -62,7 +62,7 @@ fn chunks_before_a_backend_reset_take_many_steps() {
     let mut scenario = Scenario::new(config, GET, [serves(&response, Reset)]);
     scenario.client.is_stalled = true;
     scenario.run_ms(500);
-    assert!(scenario.relay().server_leg(ConnectionId(0)).is_none());
+    assert!(scenario.relay().backend_leg(ConnectionId(0)).is_none());
     scenario.client.is_stalled = false;
     scenario.run_ms(2_000);
     assert!(scenario.received() == response);

@@ -27,7 +27,7 @@ impl Tracker {
 
     /// Returns whether the endpoint `to` has been sent `seq`, and may not have received it.
     pub fn is_in_flight(&mut self, now_us: u64, to: Origin, seq: SeqNumber) -> bool {
-        let side = usize::from(to.from_server);
+        let side = usize::from(to.from_backend);
         self.synchronized(now_us, to.id).is_some_and(|track| {
             !track.sees_backend()
                 || between(seq, track.endpoints[side].acked, track.endpoints[1 - side].sent)

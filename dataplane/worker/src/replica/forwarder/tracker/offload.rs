@@ -41,7 +41,7 @@ impl Offload {
         segment: &Plain<'_>,
     ) -> bool {
         self.pull(now_us, origin.id, track);
-        let is_tracked = track.advance(now_us, origin.from_server, segment);
+        let is_tracked = track.advance(now_us, origin.from_backend, segment);
         if is_tracked {
             self.push(now_us, origin.id, track, connection);
         }
@@ -65,7 +65,7 @@ impl Offload {
         } else if record.is_live() {
             record.publish(track.progress());
         } else {
-            record.insert([&connection.client, &connection.server], track.progress());
+            record.insert([&connection.client, &connection.backend], track.progress());
         }
     }
 

@@ -132,7 +132,7 @@ impl Tracker {
         for syn in packets.filter_map(|packet| Segment::parse(packet, Checksums::Trusted).ok()) {
             if syn.flags.syn()
                 && !syn.flags.ack()
-                && let Some(Origin { id, from_server: false }) = shard.forwarded_of(&syn)
+                && let Some(Origin { id, from_backend: false }) = shard.forwarded_of(&syn)
                 && let Some(connection) = shard.forwarded_view(id)
             {
                 self.track_syn(now_us, &connection, &syn);
@@ -319,7 +319,7 @@ impl Tracker {
         } else if !is_excused && opening.remaining_us(now_us, connection) == 0 {
             opening.state = State::SynSent;
             if connection.is_transparent() {
-                self.unanswered = Some((connection.server, self.shard_now));
+                self.unanswered = Some((connection.backend, self.shard_now));
             }
             self.report_failure(now_us, id, connection.after_timeout(self.shard_now));
         } else {

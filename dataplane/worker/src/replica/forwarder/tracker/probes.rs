@@ -184,7 +184,7 @@ impl Track {
     /// Returns whether to evict a direct connection that the client has closed. Connections that the backend also seems
     /// to have closed are evicted first.
     fn should_evict(&self, shard: &Shard) -> bool {
-        let eighths = 8 * shard.forwarded_count() / shard.forwarded_places().1.max(1);
+        let eighths = 8 * shard.forwarded_count() / shard.forwarded_entries().1.max(1);
         eighths >= if self.backend_seems_closed() { 4 } else { 7 }
     }
 

@@ -66,15 +66,15 @@ impl Tracker {
 
         // The client of a half-open connection that is being removed will receive a RST, or open a
         // new connection. A paused one has no backend.
-        let is_client_syn = !origin.from_server && segment.flags.syn();
+        let is_client_syn = !origin.from_backend && segment.flags.syn();
         let is_removed = track.state() == State::Vacant
             && (connection.is_half_open() || connection.is_aborted() || is_unproven(&connection));
-        let is_late_reply = origin.from_server && connection.pause_us().is_some();
-        let is_late_write = !origin.from_server
+        let is_late_reply = origin.from_backend && connection.pause_us().is_some();
+        let is_late_write = !origin.from_backend
             && !segment.payload.is_empty()
             && shard.outlasts_its_writer(&connection);
 
-        let observed = Observed::of(origin.from_server, segment);
+        let observed = Observed::of(origin.from_backend, segment);
         if track.is_older_data(&observed, &connection) {
             return Disposition::Drop.into();
         }
@@ -199,7 +199,7 @@ impl Tracker {
             return;
         };
         let observed =
-            Observed { from: origin.from_server.into(), seq: end, end, ack, flags: Flags::ACK };
+            Observed { from: origin.from_backend.into(), seq: end, end, ack, flags: Flags::ACK };
         let event = track.observe(now_us, &observed, connection);
         let (state, _) = track.state().next(event);
         self.set_state(now_us, state, connection);

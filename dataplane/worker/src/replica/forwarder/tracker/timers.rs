@@ -42,8 +42,8 @@ impl Tracker {
     fn remove_closed(&mut self, now_us: u64, shard: &Shard) {
         while let Some(&id) = self.lingering.front() {
             if let Phase::Closed { since } = self.tracks[id as usize].phase {
-                let lingers =
-                    since.age_us(now_us) < LINGER_US && self.lingering.len() <= shard.most_closed();
+                let lingers = since.age_us(now_us) < LINGER_US
+                    && self.lingering.len() <= shard.max_lingering();
                 if lingers || !self.queue_change(id, ForwardChange::Ended) {
                     return;
                 }
