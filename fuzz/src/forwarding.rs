@@ -111,11 +111,11 @@ pub(crate) fn small_settings(change: impl FnOnce(&mut SettingsBuilder)) -> Arc<S
 static CONFIG: LazyLock<Arc<Settings>> =
     LazyLock::new(|| config().build().expect("the settings should be valid"));
 
-/// Returns a snapshot with one connection in the state after each [`ForwardChange`].
+/// Returns a snapshot with one connection in the state after each [`ForwardChange`] that applies to a new one.
 #[must_use]
 pub fn snapshot() -> Vec<u8> {
     let mut shard = Shard::new(0, Arc::clone(&CONFIG), Arc::default());
-    (0..8).for_each(|number| act(&mut shard, [8, number]));
+    (0..8).for_each(|number| act(&mut shard, [SYN, number]));
     (0..8).for_each(|number| act(&mut shard, [number, number]));
     save(&shard)
 }
@@ -152,17 +152,22 @@ pub(crate) fn save(shard: &Shard) -> Vec<u8> {
     bytes
 }
 
+/// The kinds of actions, which follow the numbers of the [`ForwardChange`]s.
+const SYN: u8 = 10;
+const COMMAND: u8 = 11;
+const REPORT: u8 = 12;
+
 /// Applies one log record to the shard.
 fn act(shard: &mut Shard, [kind, selector]: [u8; 2]) {
     let (now, egress) = (shard.now().plus_us(1000), &mut CountingEgress::default());
     let id = u32::from(selector % 10);
-    match kind % 11 {
-        8 => {
+    match kind % (REPORT + 1) {
+        SYN => {
             let arrival = Arrival { packet: &syn(selector).to_bytes(), slot: NO_SLOT };
             shard.step_packets(now, [arrival].into_iter(), egress).expect("the SYN is well-formed");
         }
-        9 => shard.update_backend(now, &backend_command(selector), egress),
-        10 => {
+        COMMAND => shard.update_backend(now, &backend_command(selector), egress),
+        REPORT => {
             let report = ForwardReport { bytes_in: selector.into(), ..ForwardReport::default() };
             shard.apply_forward_reports(now, [(id, report)].into_iter());
         }

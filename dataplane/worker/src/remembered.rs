@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering::{Acquire, Release};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use engine::shard::Shard;
-use engine::shard::outdated::{CommonState, Remembered};
+use engine::shard::{CommonState, Remembered};
 use engine::time::Instant;
 
 #[derive(Debug, Default)]

@@ -187,7 +187,10 @@ impl World {
     /// Sends an operator's backend command to all active primaries.
     pub(super) fn backend_command(&mut self, backend: usize, weight: u16, ends: bool) {
         let processes = self.nodes.iter().filter_map(|node| node.process.as_ref());
-        let change = BackendChange::Weight(weight);
+        let change = match weight {
+            0 if ends => BackendChange::Disabled,
+            _ => BackendChange::Weight(weight),
+        };
         let pool = self.plan.backends[backend].pool;
         let index = backend - self.plan.backends_of(pool).start;
         let command = BackendUpdate { pool: pool as u16, backend: index as u16, change, ends };

@@ -27,6 +27,10 @@ pub enum ForwardChange {
     Closed = 6,
     /// All backends tried have refused the connection. One may be restarting, so a new round of attempts begins.
     NextRound = 7,
+    /// Both endpoints have confirmed an [unproven](Forwarded::is_unproven) connection.
+    Proven = 8,
+    /// The backend of a closed direct connection has accepted a new one in its place.
+    Reopened = 9,
 }
 
 impl ForwardChange {
@@ -36,11 +40,27 @@ impl ForwardChange {
         matches!(self, Self::Refused | Self::PortInUse | Self::NextRound)
     }
 
+    /// Returns whether the change reports that both endpoints have the connection.
+    #[must_use]
+    pub fn is_confirmation(self) -> bool {
+        matches!(self, Self::Established | Self::Proven | Self::Reopened)
+    }
+
     #[must_use]
     pub fn from_number(number: u8) -> Option<ForwardChange> {
         use ForwardChange::*;
-        let all =
-            [Ended, Unanswered, Refused, PortInUse, HeaderTaken, Established, Closed, NextRound];
+        let all = [
+            Ended,
+            Unanswered,
+            Refused,
+            PortInUse,
+            HeaderTaken,
+            Established,
+            Closed,
+            NextRound,
+            Proven,
+            Reopened,
+        ];
         all.get(usize::from(number)).copied()
     }
 }
@@ -65,10 +85,13 @@ impl ForwardContext<'_> {
                     connection.header = ProxyHeader::None;
                 }
             }
-            ForwardChange::Established => {
-                self.reopen(id);
-                self.mark_established(id);
+            ForwardChange::Established => self.mark_established(id),
+            ForwardChange::Proven => {
+                if let Some(connection) = self.table.get_mut(id) {
+                    connection.is_unproven = false;
+                }
             }
+            ForwardChange::Reopened => self.reopen(id),
             ForwardChange::Closed => self.close(id, change),
             ForwardChange::Ended => self.remove(id, change),
             ForwardChange::Unanswered => self.fail(id, change),
@@ -92,11 +115,9 @@ impl ForwardContext<'_> {
     }
 
     fn mark_established(&mut self, id: u32) {
-        let Some(connection) = self.table.get_mut(id) else { return };
-        connection.is_unproven = false;
-        if !connection.half_open {
+        let Some(connection) = self.table.get_mut(id).filter(|entry| entry.half_open) else {
             return;
-        }
+        };
 
         connection.half_open = false;
         connection.is_paused = false;
@@ -113,7 +134,7 @@ impl ForwardContext<'_> {
         }
     }
 
-    /// Reverses [`close`](Self::close) for a direct connection whose backend has accepted a new one in its place.
+    /// Reverses [`close`](Self::close) if the connection still qualifies.
     fn reopen(&mut self, id: u32) {
         let applies = |entry: &&Forwarded| entry.closed && entry.can_reopen(self.pools);
         let Some(&old) = self.table.get(id).filter(applies) else { return };

@@ -121,6 +121,13 @@ impl Forwarded {
         self.direct
     }
 
+    /// Returns whether the endpoints have yet to confirm a [remembered](crate::shard::Remembered) connection.
+    #[inline]
+    #[must_use]
+    pub fn is_unproven(&self) -> bool {
+        self.is_unproven
+    }
+
     /// Returns whether the backend sees the client's address, and replies through a VIP.
     #[must_use]
     pub fn is_transparent(&self) -> bool {

@@ -23,6 +23,8 @@ pub struct BackendUpdate {
 pub enum BackendChange {
     /// An operator set the backend's weight (0 to 256). A backend with weight 0 gets no new clients.
     Weight(u16),
+    /// An operator disabled the backend. Unlike with weight 0, it also loses its connected sticky clients.
+    Disabled,
     /// The backend passes its health checks and can receive clients.
     Up,
     /// The backend fails its health checks.
@@ -47,9 +49,6 @@ impl RelayContext<'_> {
         let Some(pool) = self.pools.get_mut(usize::from(command.pool)) else { return };
         let becomes_available = pool.makes_available(command.backend, command.change);
         pool.change(command.backend, command.change, self.now);
-        if matches!(command.change, BackendChange::Weight(_)) {
-            pool.set_disabled(command.backend, command.ends);
-        }
         if becomes_available {
             pool.start_slowly(command.backend, self.now);
         }

@@ -1,4 +1,4 @@
-//! What remains usable of a shard that has missed part of the log. This module is not a stable API.
+//! What remains usable of a shard that has missed part of the log.
 //!
 //! A forwarded connection is only a pair of flows, which its endpoints can confirm. Until then it is *unproven*,
 //! because another node may have given its source port to another client. A terminated connection cannot continue,
@@ -17,7 +17,7 @@ use crate::relay::{StandbyCounts, port_stride};
 use crate::renumbering::PoolMap;
 use crate::retired::Files;
 use crate::seq::SeqNumber;
-use crate::settings::{PoolSettings, Settings};
+use crate::settings::Settings;
 use crate::sticky::{Holder, StickyTable};
 use crate::tcp::State;
 use crate::tcp::spent::SpentCookies;
@@ -163,6 +163,19 @@ fn can_resume(connection: &Forwarded) -> bool {
 }
 
 impl Shard {
+    /// Moves the next source ports away from those that an earlier primary has probably used. Different numbers of
+    /// `strides` lead to distant ports. This is not a replicated input.
+    pub fn skip_ports(&mut self, strides: u16) {
+        let ports = self.division.halves_of(self.index, self.config.shards).count;
+        let skip = port_stride(ports) * u32::from(strides) % ports;
+
+        for (pool, config) in self.pools.iter_mut().zip(&self.config.pools) {
+            for backend in 0..config.backends.len() as u16 {
+                pool.next_port(backend, ports, skip);
+            }
+        }
+    }
+
     /// Removes the forwarded connections that cannot resume, and marks the others as unproven.
     fn prune_forwarded(&mut self, lost: &mut Vec<LostConnection>) {
         let table = &mut self.forwarding;
@@ -222,33 +235,4 @@ impl Shard {
             sticky.release(holder, true, self.now);
         }
     }
-}
-
-/// Moves the next source ports away from those that an earlier primary has probably used. Different numbers of
-/// `strides` lead to distant ports. This is not a replicated input.
-pub fn skip_ports(shard: &mut Shard, strides: u16) {
-    let ports = shard.division.halves_of(shard.index, shard.config.shards).count;
-    let skip = port_stride(ports) * u32::from(strides) % ports;
-
-    for (pool, config) in shard.pools.iter_mut().zip(&shard.config.pools) {
-        for backend in 0..config.backends.len() as u16 {
-            pool.next_port(backend, ports, skip);
-        }
-    }
-}
-
-/// Returns whether the endpoints have yet to confirm a remembered connection. The caller reports that they have with
-/// [`ForwardChange::Established`](super::ForwardChange::Established), which earlier releases apply without effect.
-#[inline]
-#[must_use]
-pub fn is_unproven(connection: &Forwarded) -> bool {
-    connection.is_unproven
-}
-
-/// Returns whether a connection's pool has a single writer, which another node may have replaced.
-#[inline]
-#[must_use]
-pub fn has_single_writer(shard: &Shard, connection: &Forwarded) -> bool {
-    let pool = shard.config.pools.get(usize::from(connection.pool));
-    pool.is_some_and(PoolSettings::has_single_writer)
 }

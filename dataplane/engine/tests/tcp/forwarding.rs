@@ -9,8 +9,8 @@ use engine::seq::SeqNumber;
 use engine::settings::{
     AtLimit, PoolMode, PoolSettings, ProxyHeader, ServiceKind, ServiceSettings, SettingsBuilder,
 };
-use engine::shard::outdated::{CommonState, Remembered, is_unproven};
 use engine::shard::{Arrival, BackendChange, BackendUpdate, ForwardChange, NO_SLOT, Shard};
+use engine::shard::{CommonState, Remembered};
 use engine::time::Instant;
 use engine::wire::segment::{Segment, SegmentHeader};
 use engine::wire::tcp::{Flags, Options};
@@ -471,7 +471,7 @@ fn outdated_shard_resumes_only_established_connections_and_adopts_later_commands
 
     let mut copy = harness.restored();
     let id = copy.id(1);
-    assert!(is_unproven(copy.shard.forwarded(id).unwrap()));
-    copy.apply_change(id, ForwardChange::Established);
-    assert!(!is_unproven(copy.shard.forwarded(id).unwrap()));
+    assert!(copy.shard.forwarded(id).unwrap().is_unproven());
+    copy.apply_change(id, ForwardChange::Proven);
+    assert!(!copy.shard.forwarded(id).unwrap().is_unproven());
 }

@@ -206,7 +206,10 @@ impl Sources {
             };
             staleness = cleared;
         }
-        let change = BackendChange::Weight(weight);
+        let change = match weight {
+            0 if command.reset => BackendChange::Disabled,
+            _ => BackendChange::Weight(weight),
+        };
         let shard_command = BackendUpdate { pool, backend, change, ends: command.reset };
         for worker in self.workers_of(group) {
             if !send_query(worker, |reply| Query::Backend(shard_command, reply))? {

@@ -51,7 +51,15 @@ impl ForwardedView<'_> {
         pool.is_some_and(|pool| pool.is_sticky())
     }
 
-    /// Returns whether [`ForwardChange::Established`] would make this connection count again once it has been closed.
+    /// Returns whether the pool has a single writer, which another node may have replaced.
+    #[inline]
+    #[must_use]
+    pub fn has_single_writer(&self) -> bool {
+        let pool = self.shard.config.pools.get(usize::from(self.connection.pool));
+        pool.is_some_and(|pool| pool.has_single_writer())
+    }
+
+    /// Returns whether [`ForwardChange::Reopened`] applies to this connection once it has been closed.
     #[must_use]
     pub fn can_reopen(&self) -> bool {
         self.connection.can_reopen(&self.shard.pools)

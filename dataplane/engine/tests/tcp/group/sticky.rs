@@ -190,7 +190,7 @@ fn disabled_backend_loses_a_client_whose_other_shards_are_still_connected() {
 
     // The command has not reached the shard with the first connection yet.
     let order =
-        BackendUpdate { pool: 0, backend: first, change: BackendChange::Weight(0), ends: true };
+        BackendUpdate { pool: 0, backend: first, change: BackendChange::Disabled, ends: true };
     let is_busy = |shard: &Shard| shard.sticky_clients(0).flatten().count() > 0;
     let busy = rig.primaries().position(|shard| is_busy(shard)).unwrap();
     for index in (0..SHARDS.into()).filter(|index| *index != busy) {

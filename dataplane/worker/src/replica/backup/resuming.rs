@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use engine::shard::CommonState;
 use engine::shard::Shard;
-use engine::shard::outdated::{CommonState, skip_ports};
 
 use crate::events::Event;
 use crate::io::Io;
@@ -56,7 +56,7 @@ impl<N: Nic> Replica<N> {
             // The backends may still have the connections of any earlier primary, and a pair forgets its epochs.
             let strides = 1 + (io.node.incarnation.0 % MAX_STRIDES) as u16;
             for slot in &mut self.shards.slots {
-                skip_ports(&mut slot.shard, strides);
+                slot.shard.skip_ports(strides);
             }
             return;
         };
@@ -101,7 +101,7 @@ impl<N: Nic> Replica<N> {
                 (shard, Vec::new())
             }
         };
-        skip_ports(&mut shard, 1);
+        shard.skip_ports(1);
         shard.membership().share_clients(&self.ledger);
 
         // A stored mark may come from a peer, and be newer than the shard's.

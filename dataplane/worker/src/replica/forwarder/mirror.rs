@@ -9,7 +9,6 @@
 
 use arrayvec::ArrayVec;
 use engine::seq::SeqNumber;
-use engine::shard::outdated::is_unproven;
 use engine::shard::{Forwarded, Origin, Shard};
 
 use crate::flow_cache::{Partition, Progress, Record};
@@ -47,7 +46,7 @@ impl Mirror {
         let is_established = |connection: &&Forwarded| {
             !connection.is_half_open()
                 && !connection.is_closed()
-                && !is_unproven(connection)
+                && !connection.is_unproven()
                 && connection.introduced_at().is_none()
         };
         match (shard.forwarded(id).filter(is_established), record.is_live()) {

@@ -17,7 +17,6 @@ mod tracker;
 
 use std::ops::Range;
 
-use engine::shard::outdated::is_unproven;
 use engine::shard::{Forwarded, NO_SLOT, Origin};
 use engine::wire::ethernet::Mac;
 use engine::wire::icmp_error::IcmpError;
@@ -195,7 +194,7 @@ impl<F: Frame> Slot<F> {
         let Some(connection) = self.shard.forwarded(origin.id) else { return Some(frame) };
         if connection.is_direct() {
             forward_error_unchanged(now_us, from, frame, connection.backend.remote.addr, io);
-        } else if is_unproven(connection)
+        } else if connection.is_unproven()
             || origin.from_backend
                 && self.tracker.observe_error(now_us, origin.id, error, &self.shard)
         {

@@ -2,7 +2,6 @@
 //! their SYNs, and logging their changes.
 
 use arrayvec::ArrayVec;
-use engine::shard::outdated::is_unproven;
 use engine::shard::{ForwardChange, Forwarded, NO_SLOT};
 use engine::wire::ethernet::{self, Mac};
 
@@ -191,7 +190,7 @@ impl<F: Frame> Slot<F> {
             Notice::Abort => {
                 sender.tear_down(self.tracker.time_out(now_us, connection));
                 io.counters.forwarded_silent +=
-                    u64::from(!connection.is_closed() && !is_unproven(connection));
+                    u64::from(!connection.is_closed() && !connection.is_unproven());
             }
             Notice::Reset => sender.tear_down(self.tracker.reset_round(now_us, connection)),
             Notice::Expire => drop(self.tracker.queue_change(id, ForwardChange::Ended)),

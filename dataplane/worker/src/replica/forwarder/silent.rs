@@ -6,7 +6,6 @@
 use contract::Path;
 use engine::settings::PoolSettings;
 use engine::shard::Origin;
-use engine::shard::outdated::has_single_writer;
 use engine::wire::icmp_error::IcmpError;
 use engine::wire::segment::Segment;
 use engine::wire::{Checksums, ethernet};
@@ -80,6 +79,6 @@ impl<F> Slot<F> {
     }
 
     fn leads_to_writer(&self, id: u32) -> bool {
-        self.shard.forwarded(id).is_some_and(|entry| has_single_writer(&self.shard, entry))
+        self.shard.forwarded_view(id).is_some_and(|connection| connection.has_single_writer())
     }
 }

@@ -29,7 +29,6 @@ use std::ops::Range;
 
 use arrayvec::ArrayVec;
 use engine::addr::Flow;
-use engine::shard::outdated::is_unproven;
 use engine::shard::{ForwardChange, Forwarded, ForwardedView, Origin, Shard};
 use engine::time::Instant;
 use engine::wire::plain::Plain;
@@ -127,7 +126,7 @@ impl Tracker {
                 let idle_us = reported_us.saturating_sub(2 * REPORT_INTERVAL_US);
                 Track::inherited(now.local_us, idle_us, &connection)
             });
-            if let Some(connection) = shard.forwarded(id).filter(|entry| is_unproven(entry)) {
+            if let Some(connection) = shard.forwarded(id).filter(|entry| entry.is_unproven()) {
                 // Not even the late packets of a closed connection may pass without a proof.
                 match connection.is_closed() {
                     true => track.abort(now.local_us),
@@ -192,7 +191,7 @@ impl Tracker {
         }
 
         let is_logged = !connection.is_half_open()
-            && !is_unproven(connection)
+            && !connection.is_unproven()
             && connection.introduced_at().is_none();
         track.phase.set_shortcut(is_logged && !guards_cookie && track.is_steady());
 
@@ -212,7 +211,7 @@ impl Tracker {
         let is_renewed = state == State::Established
             && self.tracks[id as usize].confidence == Confidence::Adopted;
         if is_renewed && connection.is_closed() && connection.can_reopen() {
-            self.queue_change(id, ForwardChange::Established);
+            self.queue_change(id, ForwardChange::Reopened);
         }
         self.report_state(id, connection);
     }
@@ -220,12 +219,18 @@ impl Tracker {
     /// Queues the state changes that the shard is missing for an open connection. The scan retries on a full queue.
     fn report_state(&mut self, id: u32, connection: &Forwarded) {
         let state = self.tracks[id as usize].state();
+        let confirmation = if connection.is_half_open() {
+            Some(ForwardChange::Established)
+        } else {
+            connection.is_unproven().then_some(ForwardChange::Proven)
+        };
         if state.is_open()
-            && (connection.is_half_open() || is_unproven(connection))
-            && !self.queue_change(id, ForwardChange::Established)
+            && let Some(change) = confirmation
+            && !self.queue_change(id, change)
         {
             return;
         }
+
         // A direct backend's FIN bypasses this node, so the connection stops counting at the client's FIN, as in IPVS.
         if state == State::HalfClosed && connection.is_direct() && !connection.is_closed() {
             self.queue_change(id, ForwardChange::Closed);

@@ -4,7 +4,7 @@
 //! unacceptable ACK therefore follows it. The reply matches no connection, and gets an exact RST.
 
 use engine::addr::{Endpoint, Flow};
-use engine::shard::outdated::LostConnection;
+use engine::shard::LostConnection;
 use engine::wire::ethernet::Mac;
 use engine::wire::segment::SegmentHeader;
 use engine::wire::tcp::{Flags, Options};

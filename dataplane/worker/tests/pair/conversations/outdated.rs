@@ -7,7 +7,6 @@ use contract::{Directive, Epoch, PeerLog, Role, Transfer};
 use engine::addr::Flow;
 use engine::seq::SeqNumber;
 use engine::settings::{PoolMode, SettingsBuilder};
-use engine::shard::outdated::is_unproven;
 use engine::shard::{BackendChange, Forwarded, Shard};
 use engine::wire::tcp::Flags;
 
@@ -244,7 +243,7 @@ fn connection_remains_unproven_after_a_join_and_a_takeover() {
     rig.world.kill(1);
     assign(&mut rig, 0, 7, OPEN, None);
     usurper.retransmit_for(&mut rig, 2_000);
-    assert!(rig.primary() == 0 && is_unproven(&entry(&rig, 0)));
+    assert!(rig.primary() == 0 && entry(&rig, 0).is_unproven());
 }
 
 #[test]
@@ -256,11 +255,11 @@ fn unreachable_client_is_confirmed_later_on_all_nodes() {
     start_survivor(&mut rig);
     join(&mut rig, 0, 6, Role::Backup);
     rig.run_ms(20_000);
-    assert!(is_unproven(&entry(&rig, 0)));
+    assert!(entry(&rig, 0).is_unproven());
 
     rig.filter = Box::new(|_| None);
     assert!(ping_pong(&mut rig, 20));
-    assert!(!is_unproven(&entry(&rig, 0)));
+    assert!(!entry(&rig, 0).is_unproven());
     assert_equal_state(&mut rig.world, &[1, 0]);
 }
 

@@ -1,7 +1,6 @@
 //! Decides what happens to each segment that the [shortcut](Tracker::advance) does not cover.
 
 use engine::seq::SeqNumber;
-use engine::shard::outdated::is_unproven;
 use engine::shard::{ForwardChange, ForwardedView, Origin, Shard};
 use engine::wire::icmp_error::{IcmpError, IcmpErrorKind};
 use engine::wire::segment::Segment;
@@ -68,7 +67,7 @@ impl Tracker {
         // new connection. A paused one has no backend.
         let is_client_syn = !origin.from_backend && segment.flags.syn();
         let is_removed = track.state() == State::Vacant
-            && (connection.is_half_open() || connection.is_aborted() || is_unproven(&connection));
+            && (connection.is_half_open() || connection.is_aborted() || connection.is_unproven());
         let is_late_reply = origin.from_backend && connection.pause_us().is_some();
         let is_late_write = !origin.from_backend
             && !segment.payload.is_empty()

@@ -47,11 +47,11 @@ impl Tracker {
 
     /// Returns the connections to report before their changes are logged, and those whose periodic report is due.
     pub fn take_pending_reports(&mut self) -> [ArrayVec<u32, MAX_CHANGES>; 2] {
-        use ForwardChange::{Closed, Ended, Established};
+        use ForwardChange::{Closed, Ended};
         let changing = self
             .changes
             .iter()
-            .filter(|(_, change)| matches!(change, Established | Closed | Ended));
+            .filter(|(_, change)| change.is_confirmation() || matches!(change, Closed | Ended));
         [changing.map(|(id, _)| *id).collect(), mem::take(&mut self.reports_due)]
     }
 
@@ -65,8 +65,9 @@ impl Tracker {
             acked: track.endpoints.map(|end| end.acked),
             why: track.reason,
         };
-        (track.has_unreported() || self.changes.contains(&(id, ForwardChange::Established)))
-            .then_some(report)
+        let is_confirmed =
+            || self.changes.iter().any(|(other, change)| *other == id && change.is_confirmation());
+        (track.has_unreported() || is_confirmed()).then_some(report)
     }
 
     /// Subtracts the byte counts of reports that have been logged.
