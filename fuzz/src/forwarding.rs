@@ -83,12 +83,8 @@ pub fn syn(number: u8) -> Segment {
 /// Decodes `bits` into a backend command.
 #[must_use]
 pub fn backend_command(bits: u8) -> BackendUpdate {
-    let changes = [
-        BackendChange::Down,
-        BackendChange::Up,
-        BackendChange::Weight(0),
-        BackendChange::Weight(3),
-    ];
+    let changes =
+        [BackendChange::Down, BackendChange::Up, BackendChange::Disabled, BackendChange::Weight(3)];
     let (pool, backend) = ((bits & 3).into(), (bits >> 2 & 1).into());
     BackendUpdate {
         pool,
@@ -108,7 +104,7 @@ pub(crate) fn small_settings(change: impl FnOnce(&mut SettingsBuilder)) -> Arc<S
     base.with(change).build().expect("the settings should be valid")
 }
 
-static CONFIG: LazyLock<Arc<Settings>> =
+pub(crate) static CONFIG: LazyLock<Arc<Settings>> =
     LazyLock::new(|| config().build().expect("the settings should be valid"));
 
 /// Returns a snapshot with one connection in the state after each [`ForwardChange`] that applies to a new one.

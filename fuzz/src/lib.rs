@@ -14,6 +14,8 @@ pub mod forwarding;
 pub mod frame;
 pub mod http;
 mod input;
+#[cfg(test)]
+mod last_release;
 pub mod link;
 pub mod node;
 pub mod options;

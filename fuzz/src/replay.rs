@@ -56,7 +56,7 @@ const AFTER: &[Action] = &[
     (WAIT, 20, ""),
 ];
 
-static CONFIG: LazyLock<Arc<Settings>> = LazyLock::new(|| {
+pub(crate) static CONFIG: LazyLock<Arc<Settings>> = LazyLock::new(|| {
     let backends = [8001, 8002].map(|port| Endpoint::new(CLIENT, port));
     let pool = |name, is_http| {
         PoolSettings::new(name, &backends).with(|it| {
@@ -147,46 +147,4 @@ fn send(shard: &mut Shard, flow: Flow, flags: Flags, payload: &[u8]) {
     let arrivals = [Arrival { packet: &packet, slot: NO_SLOT }].into_iter();
     let _result =
         shard.step_packets(shard.now().plus_us(1000), arrivals, &mut CountingEgress::default());
-}
-
-#[cfg(test)]
-mod tests {
-    use engine::shard::Coverage;
-
-    use super::*;
-    use crate::forwarding::assert_restorable;
-
-    /// [`snapshot`] in the format of release 0.3.0, which compared neither validators nor the payload without its
-    /// framing.
-    const VERSION_10: &[u8] = include_bytes!("../snapshots/replay-10.bin");
-
-    /// Returns a client's replay coverage after `actions`, and the number of bytes sent to it during them.
-    fn run_from_version_10(peer: u8, actions: &[(u8, u8, &str)]) -> (Option<Coverage>, u32) {
-        let mut shard = Shard::restore(Arc::clone(&CONFIG), Arc::default(), VERSION_10).unwrap();
-        assert_restorable(&shard, &CONFIG);
-        let flow = flow_of(&shard, peer).unwrap();
-        let id = ConnectionId(shard.connections(0).find(|info| info.flow == flow).unwrap().id);
-        let sent = |shard: &Shard| shard.standing(&flow).unwrap().snd_nxt;
-        let before = sent(&shard);
-        actions.iter().for_each(|&(kind, peer, text)| act(&mut shard, kind, peer, text.as_bytes()));
-        (shard.coverage(id), sent(&shard).0.wrapping_sub(before.0))
-    }
-
-    #[test]
-    fn responses_of_a_version_10_snapshot_continue() {
-        assert_eq!(VERSION_10[..2], 10u16.to_le_bytes());
-        let replayed = Some(Coverage::Replayed);
-        assert_eq!(run_from_version_10(0, &[(DATA, 1, SIZED), (DATA, 1, "def")]), (replayed, 3));
-        assert_eq!(run_from_version_10(8, &[(DATA, 9, "answer, and more")]), (replayed, 10));
-        let chunks = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n4\r\nabcd\r\n0\r\n\r\n";
-        assert_eq!(run_from_version_10(2, &[(RST, 3, ""), (DATA, 3, chunks)]), (replayed, 9));
-    }
-
-    #[test]
-    fn responses_of_a_version_10_snapshot_are_still_compared() {
-        let other = "HTTP/1.1 200 OK\r\nETag: \"a\"\r\nContent-Length: 6\r\n\r\nxbcdef";
-        let (coverage, sent) = run_from_version_10(0, &[(DATA, 1, other)]);
-        assert_ne!(coverage, Some(Coverage::Replayed));
-        assert_eq!(sent, 0);
-    }
 }

@@ -45,7 +45,7 @@ const AFTER: &[Action] = &[
     (DATA, 17, "done"),
 ];
 
-static CONFIG: LazyLock<Arc<Settings>> = LazyLock::new(|| {
+pub(crate) static CONFIG: LazyLock<Arc<Settings>> = LazyLock::new(|| {
     let backends = BACKEND_PORTS.map(|port| Endpoint::new(CLIENT, port));
     let names = ["http", "both", "plain"];
     let service = |(pool, name)| ServiceSettings::new(name, 80 + pool, ServiceKind::Relay { pool });

@@ -72,7 +72,7 @@ const AFTER: &[Action] = &[
     (WAIT, 20, ""),
 ];
 
-static CONFIG: LazyLock<Arc<Settings>> = LazyLock::new(|| {
+pub(crate) static CONFIG: LazyLock<Arc<Settings>> = LazyLock::new(|| {
     let relay = ServiceKind::Relay { pool: 0 };
     small_settings(|it| {
         it.max_connections = 12;

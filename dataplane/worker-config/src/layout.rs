@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use engine::addr::Addr;
-use engine::hash::Division;
+use engine::hash::shard_of;
 use engine::wire::ethernet::Mac;
 
 /// Distance between the control ports of consecutive groups. The ports in between are for session channels.
@@ -45,7 +45,7 @@ impl Layout {
     #[inline]
     #[must_use]
     pub fn group_of_hash(self, hash: u32) -> u8 {
-        let shard = u32::from(Division::Remainder.shard_of(hash, self.shards));
+        let shard = u32::from(shard_of(hash, self.shards));
         (shard * u32::from(self.groups) / u32::from(self.shards)) as u8
     }
 
@@ -92,9 +92,7 @@ mod tests {
             let layout = Layout { groups, split: Split::Hash, shards };
             for hash in 0..1 << 16 {
                 assert!(
-                    layout
-                        .shards_of(layout.group_of_hash(hash))
-                        .contains(&Division::Remainder.shard_of(hash, shards))
+                    layout.shards_of(layout.group_of_hash(hash)).contains(&shard_of(hash, shards))
                 );
             }
         }

@@ -7,14 +7,10 @@ use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64};
 
 use contract::{Directive, Epoch, LinkSecrets, MAX_PEERS, Mismatch};
 use crossbeam::utils::CachePadded;
-use engine::hash::Division;
 use engine::shard::Shard;
 use triple_buffer::{Input, Output, triple_buffer};
 
 use crate::remembered::RememberedShards;
-
-/// Flag in an entry of `Shared::owners`, set if the shard's flows are divided by [`Division::Range`].
-const BY_RANGE: u16 = 1 << 15;
 
 /// Minimum interval at which the main worker reads the other workers' state. Each read moves cache lines between cores,
 /// which would slow down every worker if it happened in each iteration.
@@ -314,18 +310,13 @@ impl Mailbox {
     }
 
     pub fn set_owner(&self, shard: &Shard) {
-        let ranges = if shard.division() == Division::Range { BY_RANGE } else { 0 };
-        self.shared.owners[usize::from(shard.index())].store(self.worker | ranges, Release);
+        self.shared.owners[usize::from(shard.index())].store(self.worker, Release);
     }
 
-    /// Returns the owning worker and the flow division of each shard. The result is valid only once [all workers have
+    /// Returns the owning worker of each shard. The result is valid only once [all workers have
     /// applied](Self::all_applied) their logs.
-    pub fn owners(&self) -> impl Iterator<Item = (u16, Division)> {
-        self.shared.owners.iter().map(|owner| {
-            let owner = owner.load(Acquire);
-            let ranges = owner & BY_RANGE != 0;
-            (owner & !BY_RANGE, if ranges { Division::Range } else { Division::Remainder })
-        })
+    pub fn owners(&self) -> impl Iterator<Item = u16> {
+        self.shared.owners.iter().map(|owner| owner.load(Acquire))
     }
 
     /// Records that there may now be connections on ports where no service listens.

@@ -2,7 +2,6 @@
 
 use super::ForwardTable;
 use crate::connections::{Connections, connections};
-use crate::hash::Division;
 use crate::pool::Pool;
 use crate::relay::{RelayContext, Relays};
 
@@ -14,7 +13,6 @@ pub(crate) struct ForwardContext<'a> {
     /// Relayed and forwarded clients compete for the same backends and source ports.
     pub(super) relays: &'a mut Relays,
     pub(super) index: u16,
-    pub(super) division: Division,
 }
 
 impl ForwardTable {
@@ -24,9 +22,9 @@ impl ForwardTable {
         base: Connections<'a>,
         pools: &'a mut Vec<Pool>,
         relays: &'a mut Relays,
-        (index, division): (u16, Division),
+        index: u16,
     ) -> ForwardContext<'a> {
-        ForwardContext { table: self, base, pools, relays, index, division }
+        ForwardContext { table: self, base, pools, relays, index }
     }
 }
 
@@ -34,6 +32,6 @@ impl ForwardContext<'_> {
     #[inline(always)]
     pub(super) fn relays(&mut self) -> RelayContext<'_> {
         let base = &mut self.base;
-        self.relays.context(connections!(base), self.pools, self.table, (self.index, self.division))
+        self.relays.context(connections!(base), self.pools, self.table, self.index)
     }
 }

@@ -3,6 +3,7 @@
 use super::queued::QueuedClient;
 use super::{ForwardChange, ForwardContext, Forwarded};
 use crate::group::Priority;
+use crate::hash::halves_of;
 use crate::pool::{
     Attempt, Choice, Decision, RetryRules, Selection, Situation, Trigger, is_removed,
 };
@@ -27,7 +28,7 @@ impl ForwardContext<'_> {
 
     fn retry_from_other_port(&mut self, id: u32, old: &Forwarded) -> Option<()> {
         // Ports are allocated sequentially, so the following ones are probably in the same state.
-        let ports = self.division.halves_of(self.index, self.base.config.shards).count;
+        let ports = halves_of(self.index, self.base.config.shards).count;
         let pool = self.pools.get_mut(usize::from(old.pool))?;
         pool.usage(old.index)?;
         pool.next_port(old.index, ports, port_stride(ports));

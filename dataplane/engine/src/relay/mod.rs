@@ -31,7 +31,6 @@ use crate::addr::{Endpoint, Flow};
 use crate::connections::{Connections, EndLog, List, Scheduler, Slots, Usage, connections};
 use crate::forwarded::ForwardTable;
 use crate::group::Group;
-use crate::hash::Division;
 use crate::pool::Pool;
 use crate::retired::Files;
 use crate::service::relay::{Mode, Side, Why};
@@ -59,7 +58,6 @@ pub(crate) struct RelayContext<'a> {
     // These determine which source ports are available.
     forwarded: &'a ForwardTable,
     index: u16,
-    division: Division,
 
     // These are the fields of `Connections`.
     now: Instant,
@@ -89,7 +87,7 @@ impl Relays {
         connections: Connections<'a>,
         pools: &'a mut Vec<Pool>,
         forwarded: &'a ForwardTable,
-        (index, division): (u16, Division),
+        index: u16,
     ) -> RelayContext<'a> {
         let Connections { now, config, files, shared, slots, scheduler, usage, group, end_log } =
             connections;
@@ -100,7 +98,6 @@ impl Relays {
             pools,
             forwarded,
             index,
-            division,
             now,
             config,
             files,

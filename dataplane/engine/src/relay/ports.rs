@@ -2,7 +2,7 @@
 
 use crate::addr::{Addr, Endpoint, Flow};
 use crate::connections::connections;
-use crate::hash::{flow_hash, port_for};
+use crate::hash::{flow_hash, halves_of, port_for};
 use crate::relay::RelayContext;
 use crate::seq::SeqNumber;
 use crate::tcp::State;
@@ -86,7 +86,7 @@ impl RelayContext<'_> {
             self.pools[pool].next_port(backend, cycle.into(), 0);
         }
 
-        let halves = self.division.halves_of(self.index, self.config.shards);
+        let halves = halves_of(self.index, self.config.shards);
         for tried in 0..(2 * SEQUENTIAL_PORTS).min(halves.count) {
             self.shared.work.charge(16 * work::ENTRY);
             // Long-lived connections that were opened together occupy long ranges of consecutive ports.

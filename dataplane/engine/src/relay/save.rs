@@ -1,4 +1,4 @@
-//! The parts of a snapshot that belong to relays and their pools. Each part was added by a different version.
+//! The parts of a snapshot that belong to relays and their pools.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use crate::tcp::tcb::TcbFlags;
 
 impl Relays {
     pub fn save_clients(&self, pools: &[Pool], slots: &Slots, out: &mut Writer<'_>) {
-        // Earlier releases do not count draining legs, and reject a snapshot whose counts differ from theirs.
+        // The base format does not count draining legs. A section adds them.
         let mut draining = BTreeMap::new();
         for (_, relay) in slots.draining() {
             *draining.entry((relay.pool(), relay.own_backend)).or_insert(0) += 1;
@@ -40,34 +40,23 @@ impl RelayContext<'_> {
         self.clients.restore(self.slots, input)
     }
 
-    /// `is_legacy` selects the format of snapshot version 10.
     pub fn restore_journal_ids(
         &mut self,
-        is_legacy: bool,
         input: &mut Reader<'_>,
     ) -> Result<Vec<u32>, SnapshotError> {
         for pool in self.pools.iter_mut() {
             pool.counts.replay = ReplayCounts::restore(input)?;
         }
-        if !is_legacy {
-            self.pools.iter_mut().try_for_each(|pool| pool.restore_replay_causes(input))?;
-        }
+        self.pools.iter_mut().try_for_each(|pool| pool.restore_replay_causes(input))?;
         input.ids(self.slots.all().len())
     }
 
     pub fn restore_journal(
         &mut self,
         id: u32,
-        is_legacy: bool,
         input: &mut Reader<'_>,
     ) -> Result<(), SnapshotError> {
-        self.replays.restore_entry(
-            id,
-            self.slots,
-            &mut self.shared.buffers.blocks,
-            is_legacy,
-            input,
-        )
+        self.replays.restore_entry(id, self.slots, &mut self.shared.buffers.blocks, input)
     }
 
     pub fn restore_mirror_ids(

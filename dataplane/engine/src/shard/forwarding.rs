@@ -20,8 +20,7 @@ const DEFAULT_KEEPALIVE: Keepalive =
 impl Shard {
     #[inline(always)]
     pub(super) fn forwarding(&mut self) -> ForwardContext<'_> {
-        let position = (self.index, self.division);
-        self.forwarding.context(connections!(self), &mut self.pools, &mut self.relays, position)
+        self.forwarding.context(connections!(self), &mut self.pools, &mut self.relays, self.index)
     }
 
     /// Returns a forwarded connection's idle timeout in microseconds, if any, and its keepalive settings.

@@ -11,7 +11,7 @@ use crate::addr::Flow;
 use crate::connections::Usage;
 use crate::forwarded::{ForwardTable, Forwarded};
 use crate::group::PoolUpdate;
-use crate::hash::Division;
+use crate::hash::halves_of;
 use crate::pool::Pool;
 use crate::relay::{StandbyCounts, port_stride};
 use crate::renumbering::PoolMap;
@@ -27,7 +27,6 @@ use crate::time::Instant;
 #[derive(Debug)]
 pub struct Remembered {
     index: u16,
-    division: Division,
     config: Arc<Settings>,
     files: Files,
     now: Instant,
@@ -52,7 +51,6 @@ pub struct LostConnection {
 /// The state on which all shards of a group must agree, even if they are remembered from different times.
 #[derive(Debug)]
 pub struct CommonState {
-    division: Division,
     config: Arc<Settings>,
     pools: Vec<Pool>,
 }
@@ -61,19 +59,11 @@ impl CommonState {
     #[must_use]
     pub fn of(shard: &Shard) -> CommonState {
         let config = Arc::clone(&shard.config);
-        CommonState { division: shard.division, config, pools: shard.pools.clone() }
-    }
-
-    /// Returns whether the flows of `remembered` still belong to its shard.
-    #[must_use]
-    pub fn fits(&self, remembered: &Remembered) -> bool {
-        self.division == remembered.division
+        CommonState { config, pools: shard.pools.clone() }
     }
 
     /// Copies the weights, addresses and writers to a shard that has not been stepped.
     pub fn apply_to(&self, shard: &mut Shard) {
-        shard.division = self.division;
-
         let to_common = PoolMap::new(&shard.config.pools, &self.config.pools);
         for (index, (pool, config)) in shard.pools.iter_mut().zip(&shard.config.pools).enumerate() {
             if let Some(matched) = to_common.get(index) {
@@ -106,7 +96,6 @@ impl Remembered {
 
         Remembered {
             index: shard.index,
-            division: shard.division,
             config: shard.config,
             files,
             now: shard.now,
@@ -166,7 +155,7 @@ impl Shard {
     /// Moves the next source ports away from those that an earlier primary has probably used. Different numbers of
     /// `strides` lead to distant ports. This is not a replicated input.
     pub fn skip_ports(&mut self, strides: u16) {
-        let ports = self.division.halves_of(self.index, self.config.shards).count;
+        let ports = halves_of(self.index, self.config.shards).count;
         let skip = port_stride(ports) * u32::from(strides) % ports;
 
         for (pool, config) in self.pools.iter_mut().zip(&self.config.pools) {

@@ -4,7 +4,7 @@ use std::net::Ipv6Addr;
 
 use engine::addr::{Addr, Endpoint, Flow};
 use engine::guard::{Guard, MAX_ANSWER_LEN, Verdict};
-use engine::hash::{Division, flow_hash};
+use engine::hash::{flow_hash, shard_of};
 use engine::seq::SeqNumber;
 use engine::settings::{
     AtLimit, PoolMode, PoolSettings, ProxyHeader, ServiceKind, ServiceSettings, SettingsBuilder,
@@ -136,8 +136,7 @@ pub fn ack_for(packet: &[u8]) -> Vec<u8> {
 fn syn(number: u16) -> Vec<u8> {
     let flow =
         |port| Flow { local: Endpoint::new(addr(200), port), remote: Endpoint::new(addr(100), 80) };
-    let is_ours =
-        |port: &u16| Division::default().shard_of(flow_hash(&flow(*port)), SHARDS) == SHARD;
+    let is_ours = |port: &u16| shard_of(flow_hash(&flow(*port)), SHARDS) == SHARD;
     let port = (1024..).filter(is_ours).nth(number.into()).expect("a port must hash to the shard");
     syn_on(flow(port))
 }
@@ -161,7 +160,7 @@ fn syn_is_forwarded_from_port_of_same_shard() {
         let (flow, flags, options) = harness.syn(number).expect("the SYN must be forwarded");
         assert_eq!((flags, flow.local.port), (Flags::SYN, 80));
         assert_eq!(flow.remote.addr, addr(100));
-        assert_eq!(Division::default().shard_of(flow_hash(&flow), SHARDS), SHARD);
+        assert_eq!(shard_of(flow_hash(&flow), SHARDS), SHARD);
         // The client's options are preserved, except that the MSS is clamped to our MTU.
         assert_eq!((options.mss, options.window_scale), (Some(1460), Some(9)));
         assert_eq!(harness.syn(number).expect("the retransmitted SYN must be forwarded").0, flow);
@@ -382,19 +381,6 @@ fn command_terminates_backend_connections() {
     // When a regular backend recovers, the connections to the backup backend are terminated.
     harness.command(0, BackendChange::Up);
     assert_eq!(harness.connections(), [0, 0, 0]);
-}
-
-/// Nodes running the previous release must be able to read such a snapshot.
-#[test]
-fn snapshot_without_forwarded_connections_uses_old_format() {
-    let snapshot = |harness: &Harness| saved(&harness.shard);
-    let mut harness = Harness::new(config(1));
-    let before = snapshot(&harness);
-    let mut relayed = config(1);
-    relayed.pools[0].mode = PoolMode::Relay;
-    assert_eq!(before, snapshot(&Harness::new(relayed)));
-    drop(harness.syn(0));
-    assert_ne!(before[..2], snapshot(&harness)[..2]);
 }
 
 #[test]

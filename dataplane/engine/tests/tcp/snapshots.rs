@@ -1,6 +1,5 @@
 //! Tests that a restored shard produces an identical snapshot and behaves identically afterwards.
 
-use engine::hash::Division;
 use engine::settings::SettingsBuilder;
 use engine::shard::{Restoring, Saving, Shard};
 use engine::snapshot::{SnapshotError, Writer};
@@ -117,9 +116,11 @@ fn timer_of_missing_connection_is_rejected() {
 #[test]
 fn clock_near_the_end_of_its_range_is_rejected() {
     let shard = busy(1).server;
-    let (mut bytes, now) = (saved(&shard), shard.now().as_micros().to_le_bytes());
-    let at = bytes.windows(8).position(|field| field == now).expect("the snapshot has the time");
-    bytes[at..at + 8].copy_from_slice(&(u64::MAX - 1).to_le_bytes());
+    let mut bytes = saved(&shard);
+    // The version, the index, a flag and the numbers of retired services and pools come first.
+    let time = &mut bytes[9..17];
+    assert_eq!(time, shard.now().as_micros().to_le_bytes());
+    time.copy_from_slice(&(u64::MAX - 1).to_le_bytes());
     let result = restore(&small(), &bytes);
     assert!(matches!(result, Err(SnapshotError::Invalid { what: "time", .. })));
 }
@@ -150,17 +151,12 @@ fn version_mismatch_is_reported_in_error_message() {
     assert!(error.to_string().contains("version"), "{error}");
 }
 
-/// An upgraded cluster must keep distributing flows to shards in the same way.
 #[test]
-fn flow_division_is_restored_from_snapshot() {
-    let config = small().with(|it| it.shards = 2);
-    let mut bytes = saved(&Shard::new(1, config.clone().build().unwrap(), content()));
-    assert_eq!(restored(config.clone(), &bytes, 1).division(), Division::Remainder);
-    // The previous release writes only the shard index, without the flag.
-    bytes[2..4].copy_from_slice(&1_u16.to_le_bytes());
-    let shard = restored(config, &bytes, 1);
-    assert_eq!((shard.index(), shard.division()), (1, Division::Range));
-    assert_eq!(saved(&shard), bytes);
+fn snapshot_with_another_division_of_the_flows_is_rejected() {
+    let mut bytes = saved(&Peer::established(small(), ECHO).shard);
+    // Clear the flag in the shard index.
+    bytes[3] = 0;
+    assert_eq!(restore(&small(), &bytes).err(), Some(SnapshotError::Outdated));
 }
 
 #[test]

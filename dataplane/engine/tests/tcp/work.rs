@@ -2,7 +2,6 @@
 //! count effects, such as responses, wherever the work has any.
 
 use engine::settings::{SettingsBuilder, TcpConfig};
-use engine::snapshot::Reader;
 use engine::wire::tcp::Options;
 
 use crate::support::peer::{ACK, FIN_ACK, Peer, Reply, sack_options};
@@ -90,20 +89,6 @@ fn other_connections_are_served_while_work_is_deferred() {
     peer.handshake(&sack_options());
     let replies = peer.send(ACK, 1, 1, b"HEAD /file.bin HTTP/1.0\n\n");
     assert!(is_busy(&peer) && replies[0].payload.starts_with(b"HTTP/1.1 200"));
-}
-
-#[test]
-fn snapshot_has_a_newer_version_only_while_work_is_deferred() {
-    let mut peer = Peer::established(config(), HTTP);
-    let has_version =
-        |peer: &Peer, version| Reader::new(&saved(&peer.shard)).version(version).is_ok();
-    let packet = send_behind_gap(&mut peer, 1, &[b'\n'; 60_000]);
-    peer.deliver(&[packet]);
-    assert!(has_version(&peer, 14));
-    while peer.shard.has_deferred_work() {
-        step(&mut peer, &config(), &[]);
-    }
-    assert!(has_version(&peer, 7));
 }
 
 #[test]

@@ -52,11 +52,6 @@ impl Delivery {
         Delivery { version, body, sent: StreamHash::default(), catch_up: None }
     }
 
-    /// Creates a delivery from a snapshot older than version 11. Its hashes include the framing, which must also match.
-    pub fn legacy(fingerprint: u64, sent: StreamHash, catch_up: Option<CatchUp>) -> Delivery {
-        Delivery { version: Version::legacy(fingerprint), body: Body::UNTIL_CLOSE, sent, catch_up }
-    }
-
     /// Returns the number of payload bytes forwarded to the client.
     pub fn sent_len(&self) -> u64 {
         self.catch_up.map_or(self.sent.len(), |goal| goal.len)
@@ -69,7 +64,7 @@ impl Delivery {
 
     /// Returns whether a backend at the given body position is out of step with the client.
     pub fn is_ahead_of(&self, backend: Option<Body>) -> bool {
-        self.catch_up.is_some() || !self.version.is_legacy() && backend != Some(self.body)
+        self.catch_up.is_some() || backend != Some(self.body)
     }
 
     /// Prepares to receive the body again from the start.
@@ -96,18 +91,6 @@ impl Delivery {
     ) -> Result<Action, Cause> {
         let bytes = from.front(pool);
         let to_skip = self.progress().map_or(u64::MAX, |(skipped, len)| len - skipped);
-
-        // A legacy hash includes the framing, so all bytes are treated as payload.
-        if self.version.is_legacy() {
-            let len = backend
-                .read(&bytes[..to_skip.min(bytes.len() as u64) as usize])
-                .ok_or(Cause::BadResponse)?;
-            if self.catch_up.is_some() && *backend == Body::DONE {
-                return Err(Cause::Body);
-            }
-            work.passed(len);
-            return self.process_payload(&bytes[..len]);
-        }
 
         // After a catch-up, the new backend's chunk boundaries may differ from the client's.
         if self.catch_up.is_none()

@@ -3,8 +3,7 @@
 
 use super::ReplayCause as Cause;
 use super::body::Body;
-use super::delivery::{Action, CatchUp, Delivery};
-use super::hash::StreamHash;
+use super::delivery::{Action, Delivery};
 use super::head::{self, Request, Response};
 use super::version::Version;
 use super::work::Work;
@@ -341,23 +340,12 @@ impl Journal {
             .for_each(|&flag| out.bool(flag));
     }
 
-    /// Restores a journal. `is_legacy` selects the format of snapshot version 10.
-    pub fn restore(
-        pool: &mut Pool,
-        is_legacy: bool,
-        input: &mut Reader<'_>,
-    ) -> Result<Journal, SnapshotError> {
+    pub fn restore(pool: &mut Pool, input: &mut Reader<'_>) -> Result<Journal, SnapshotError> {
         let what = "replay journal";
         let (raw, requests) = (input.bool(what)?, Chain::restore(pool, input)?);
         let (complete, reading) = (input.u32(what)?, Reading::restore(input)?);
-        let (replayed, failovers, delivery) = match is_legacy {
-            true => (0, 0, restore_legacy_delivery(&reading, input)?),
-            false => (
-                input.u32(what)?,
-                input.u8(what)?,
-                input.bool(what)?.then(|| Delivery::restore(input)).transpose()?,
-            ),
-        };
+        let (replayed, failovers) = (input.u32(what)?, input.u8(what)?);
+        let delivery = input.bool(what)?.then(|| Delivery::restore(input)).transpose()?;
         let (last, interim_passed, drops_interim) =
             (input.bool(what)?, input.bool(what)?, input.bool(what)?);
         Ok(Journal {
@@ -373,24 +361,6 @@ impl Journal {
             drops_interim,
         })
     }
-}
-
-/// Version 10 stores the current backend's fingerprint and hash, then those of the delivered part if that is longer.
-fn restore_legacy_delivery(
-    reading: &Reading,
-    input: &mut Reader<'_>,
-) -> Result<Option<Delivery>, SnapshotError> {
-    let what = "backend response state";
-    let (fingerprint, read) = (input.u64(what)?, StreamHash::restore(input)?);
-    if !input.bool(what)? {
-        return Ok(reading.body.map(|_| Delivery::legacy(fingerprint, read, None)));
-    }
-    let (fingerprint, len, hash) = (input.u64(what)?, input.total(what)?, input.u64(what)?);
-    Ok(Some(Delivery::legacy(
-        fingerprint,
-        StreamHash::default(),
-        Some(CatchUp { len, hash, skipped: read }),
-    )))
 }
 
 impl Snapshot for Reading {

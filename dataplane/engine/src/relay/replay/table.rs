@@ -88,10 +88,6 @@ impl Replays {
         self.was_used = true;
     }
 
-    pub fn is_empty(&self) -> bool {
-        self.live().next().is_none()
-    }
-
     #[inline]
     pub fn covers(&self, client: u32) -> bool {
         self.journal(client).is_some()
@@ -211,13 +207,12 @@ impl Replays {
         journal.iter().for_each(|journal| journal.save(pool, out));
     }
 
-    /// Restores an entry, after the connections. `is_legacy` selects the format of snapshot version 10.
+    /// Restores an entry, after the connections.
     pub fn restore_entry(
         &mut self,
         id: u32,
         slots: &Slots,
         pool: &mut Pool,
-        is_legacy: bool,
         input: &mut Reader<'_>,
     ) -> Result<(), SnapshotError> {
         let what = "client replay state";
@@ -227,19 +222,15 @@ impl Replays {
             losses: input.u8(what)?,
             probes: input.u8(what)?,
             failing_over: input.bool(what)?,
-            // Version 10 stores an obsolete flag at this position.
-            differs: input.bool(what)? && !is_legacy,
+            differs: input.bool(what)?,
             parked: input.bool(what)?,
             waited_ms: input.bool(what)?.then(|| input.u32(what)).transpose()?,
             ..Status::default()
         };
-        if !is_legacy {
-            status.cause =
-                input.bool(what)?.then(|| input.one_of(ReplayCause::ALL, what)).transpose()?;
-            status.skipping_since = input.option_u64(what)?.map(Instant::from_micros);
-        }
-        let journal =
-            input.bool(what)?.then(|| Journal::restore(pool, is_legacy, input)).transpose()?;
+        status.cause =
+            input.bool(what)?.then(|| input.one_of(ReplayCause::ALL, what)).transpose()?;
+        status.skipping_since = input.option_u64(what)?.map(Instant::from_micros);
+        let journal = input.bool(what)?.then(|| Journal::restore(pool, input)).transpose()?;
         self.put(id, Entry { status, journal });
         Ok(())
     }

@@ -30,8 +30,6 @@ enum Validator {
     None,
     ETag,
     LastModified,
-    /// The response predates snapshot version 11, and has a single hash for the status and all compared fields.
-    Legacy,
 }
 
 /// The data needed to request the rest of a response with a range request.
@@ -93,7 +91,7 @@ impl Validator {
         match self {
             Validator::ETag => fields.etag,
             Validator::LastModified => fields.last_modified,
-            Validator::None | Validator::Legacy => &[],
+            Validator::None => &[],
         }
     }
 }
@@ -132,14 +130,6 @@ impl Version {
         }
     }
 
-    pub fn legacy(fingerprint: u64) -> Version {
-        Version { validator: Validator::Legacy, validator_hash: fingerprint, ..Version::default() }
-    }
-
-    pub fn is_legacy(&self) -> bool {
-        self.validator == Validator::Legacy
-    }
-
     /// Returns the range that remains after `sent` bytes and its validator, if a range request can fetch it.
     fn rest(&self, sent: u64) -> Option<(ByteRange, &[u8])> {
         let Resume { range, validator } = self.resume.as_ref().filter(|_| sent > 0)?;
@@ -165,15 +155,6 @@ impl Version {
         compares_validators: bool,
     ) -> Result<bool, Cause> {
         let Response { status, fields, .. } = response;
-        if self.is_legacy() {
-            let fingerprint =
-                fields.hashes.into_iter().fold(0, u64::wrapping_add) ^ u64::from(*status);
-            return if fingerprint == self.validator_hash {
-                Ok(false)
-            } else {
-                Err(Cause::OtherContent)
-            };
-        }
 
         // A range response skips the delivered bytes, so their hash cannot be compared. Its
         // validator must therefore always match.
@@ -240,7 +221,7 @@ impl Snapshot for Version {
         for hash in &mut hashes {
             *hash = input.u32(what)?;
         }
-        let kinds = [Validator::None, Validator::ETag, Validator::LastModified, Validator::Legacy];
+        let kinds = [Validator::None, Validator::ETag, Validator::LastModified];
         let (validator, validator_hash) = (input.one_of(&kinds, what)?, input.u64(what)?);
         let resume = |input: &mut Reader<'_>| {
             let range = ByteRange {

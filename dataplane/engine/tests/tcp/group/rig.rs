@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use engine::addr::{Addr, Endpoint};
 use engine::guard::{Guard, MAX_ANSWER_LEN, Verdict};
-use engine::hash::{Division, flow_hash};
+use engine::hash::{flow_hash, shard_of};
 use engine::ledger::Ledger;
 use engine::service::ByteStream;
 use engine::settings::SettingsBuilder;
@@ -229,8 +229,7 @@ impl Rig {
         self.endpoints.flush(&mut out);
         for packet in &out.packets {
             let mut segments = [parse(packet)];
-            let index =
-                usize::from(Division::default().shard_of(flow_hash(&segments[0].flow), SHARDS));
+            let index = usize::from(shard_of(flow_hash(&segments[0].flow), SHARDS));
             let (primary, guard) = (&self.shards[index][0], &mut self.guards[index]);
             guard.stepped();
             if !(self.is_guarded && primary.look_up(&mut segments))

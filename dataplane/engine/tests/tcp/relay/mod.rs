@@ -15,7 +15,7 @@ mod snapshots;
 mod sources;
 mod teardown;
 
-use engine::hash::{Division, flow_hash};
+use engine::hash::{flow_hash, shard_of};
 use engine::settings::{ProxyHeader, ServiceKind, ServiceSettings, SettingsBuilder};
 use engine::shard::End;
 
@@ -161,12 +161,7 @@ fn a_thousand_connections_share_64_ports() {
         net.run(1_000);
         for info in net.relay.connections(0) {
             if info.flow.remote.port == net::BACK {
-                assert_eq!(
-                    Division::default().shard_of(flow_hash(&info.flow), 1024),
-                    0,
-                    "{:?}",
-                    info.flow
-                );
+                assert_eq!(shard_of(flow_hash(&info.flow), 1024), 0, "{:?}", info.flow);
                 *ports.entry(info.flow.local.port).or_insert(0) += 1;
             }
         }

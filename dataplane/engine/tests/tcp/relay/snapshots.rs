@@ -1,11 +1,11 @@
-//! Tests of relays in snapshots, including corrupted snapshots and those from a release without relays.
+//! Tests of relays in snapshots, including corrupted snapshots.
 
 use engine::settings::SettingsBuilder;
 use proptest::prelude::*;
 
 use super::net::{Exchange, Net, relay_config};
 use super::{MB, bad_link};
-use crate::support::{config, restore, saved, shard};
+use crate::support::{restore, saved, shard};
 
 fn small() -> SettingsBuilder {
     relay_config(3).with(|it| {
@@ -61,18 +61,4 @@ proptest! {
             net.run(1_000_000);
         }
     }
-}
-
-#[test]
-fn snapshot_from_release_without_relays_is_restored() {
-    let mut pair = crate::support::pair::Pair::new(config(), bad_link(), 1);
-    pair.connect(crate::support::STREAM, crate::support::DISCARD_INDEX);
-    pair.run(100_000);
-    let bytes = saved(&pair.server);
-    assert_eq!(bytes[..2], [7, 0], "a shard without pools must use snapshot version 7");
-    let copy = restore(&config(), &bytes).expect("snapshot version 7 must be readable");
-    assert_eq!(copy.full_digest(), pair.server.full_digest());
-    // After an upgrade, the configuration may contain pools, which the old release did not support.
-    let with_pool = config().with(|it| it.pools = relay_config(2).pools);
-    assert!(restore(&with_pool, &bytes).is_ok());
 }

@@ -92,7 +92,7 @@ impl<N: Nic> Replica<N> {
 
     fn resume_shard(&mut self, index: u16, latest: &Latest, age_us: u64) {
         let remembered = self.mailbox.remembered().take(index, self.shards.known.current);
-        let (mut shard, lost) = match remembered.filter(|shard| latest.common.fits(shard)) {
+        let (mut shard, lost) = match remembered {
             Some(remembered) => remembered.resume(latest.time.plus_us(age_us), &latest.common),
             None => {
                 let content = Arc::clone(&self.config.content);
