@@ -182,7 +182,8 @@ fn refused_connection_tries_next_backend() {
     }
     backends.sort_unstable();
     assert_eq!(backends, [addr(1), addr(2), addr(3)]);
-    assert_eq!((harness.id_of(&syn(0)), harness.connections()), (None, vec![0; 3]));
+    let connection = harness.shard.forwarded_view(harness.id(0)).unwrap();
+    assert!(connection.pause_us().is_some(), "the client must wait for the next round");
 }
 
 /// The backend sees the PROXY header as client data that precedes the client's first byte.
@@ -376,6 +377,12 @@ fn command_terminates_backend_connections() {
     harness.command(0, BackendChange::Down);
     assert_eq!((harness.connections(), harness.usage()), (vec![0, 3, 0], (3, 3)));
     harness.command(1, BackendChange::Down);
+
+    // The entries remain until the primary has reset their endpoints.
+    for id in 0..6 {
+        assert!(harness.shard.forwarded_view(id).unwrap().is_aborted());
+        harness.apply_change(id, ForwardChange::Ended);
+    }
     (0..6).for_each(|number| drop(harness.syn(number)));
     assert_eq!(harness.connections(), [0, 0, 6]);
     // When a regular backend recovers, the connections to the backup backend are terminated.

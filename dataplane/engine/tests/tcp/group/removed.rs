@@ -58,6 +58,16 @@ fn disable_removed(rig: &mut Rig, name: &str) {
     });
 }
 
+/// Removes the terminated forwarded connections, as the primary does once it has reset them.
+fn end_aborted(rig: &mut Rig) {
+    rig.apply(|shard, now, _| {
+        let (entries, _) = shard.forwarded_entries();
+        let is_aborted = |id: &u32| shard.forwarded_view(*id).is_some_and(|view| view.is_aborted());
+        let aborted: Vec<u32> = (0..entries as u32).filter(is_aborted).collect();
+        shard.apply_forward_changes(now, aborted.into_iter().map(|id| (id, ForwardChange::Ended)));
+    });
+}
+
 /// Lists the removed backends with their connections in all shards.
 fn removed(rig: &mut Rig) -> String {
     let mut sums = BTreeMap::new();
@@ -92,6 +102,7 @@ fn backend_is_counted_disabled_logged_and_then_forgotten() {
         assert_eq!(removed(&mut rig), "back/a=2 back/b=2");
 
         disable_removed(&mut rig, "a");
+        end_aborted(&mut rig);
         let mut logged = Vec::new();
         for shard in rig.primaries() {
             shard
