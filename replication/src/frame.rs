@@ -14,7 +14,7 @@
 //!
 //! A *bundle* carries consecutive frames of one batch in a single datagram, for a NIC with segmentation offload. It has
 //! the flags BUNDLE and DATA. In place of a confirmation, 2 bytes give the length of each frame's payload; only the last
-//! one may be shorter. Release 0.3.0 cannot receive bundles.
+//! one may be shorter.
 //!
 //! With the flag REFERENCES, the payload [encodes](crate::tap) consecutive frames of one batch. The last gap of a
 //! confirmation may have no held frames, which requests frames whose references could not be expanded. Releases with an

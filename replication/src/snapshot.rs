@@ -8,8 +8,7 @@
 //! The first chunk marks the point in the log at which the snapshot was taken. The snapshot does not include the effect
 //! of that shard's later records.
 //!
-//! A chunk with less than [`CHUNK_BYTES`] ends a *slice*, which the receiver can restore and free on its own. Releases
-//! up to 0.5.0 send one slice, and concatenate those that they receive.
+//! A chunk with less than [`CHUNK_BYTES`] ends a *slice*, which the receiver can restore and free on its own.
 
 use std::collections::VecDeque;
 use std::mem;

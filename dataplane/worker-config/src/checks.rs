@@ -8,7 +8,7 @@ use serde::{Serialize, Serializer};
 use crate::authorities::Authorities;
 
 /// The health check of one pool. Nodes compare its serialized form, so newer fields are omitted while they have their
-/// default value. This keeps the form compatible with the previous release.
+/// default value. The form then equals that of the last release.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct PoolCheck {
     pub name: String,

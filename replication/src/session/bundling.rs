@@ -1,8 +1,8 @@
 //! Decides whether to send bundles, which carry several frames in one datagram that exceeds the MTU.
 //!
-//! A bundle is lost if the peer runs release 0.3.0, or if a firewall drops its segments. The sender therefore starts
-//! with a single trial bundle, and returns to trials if several bundles in a row are lost. Retransmissions are never
-//! bundled, so the log does not depend on bundles being delivered.
+//! A bundle is lost if a firewall drops its segments. The sender therefore starts with a single trial bundle, and
+//! returns to trials if several bundles in a row are lost. Retransmissions are never bundled, so the log does not depend
+//! on bundles being delivered.
 
 /// Number of consecutive lost bundles after which only trials are sent.
 const MAX_LOSSES: u32 = 4;

@@ -1,8 +1,7 @@
 //! Backends that a reload has removed from a pool while they had connections.
 //!
-//! They are numbered from [`FIRST_REMOVED`], so no selection finds them, and an earlier release
-//! ignores their connections as it always has. Each reload rebuilds the list from the connections,
-//! which bounds its length. The indices therefore differ between shards.
+//! They are numbered from [`FIRST_REMOVED`], so no selection finds them. Each reload rebuilds the
+//! list from the connections, which bounds its length. The indices therefore differ between shards.
 
 use super::{BackendCounts, Pool};
 use crate::retired::{restore_settings, save_settings};

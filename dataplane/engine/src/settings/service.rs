@@ -13,8 +13,8 @@ pub struct ServiceSettings {
     pub name: String,
     /// The TCP port, at least 1. A [`ServiceKind::External`] service may use 0, in which case it does not listen.
     pub port: u16,
-    /// All ports of a multi-port service, starting with `port`. For compatibility with older nodes, this field and
-    /// `vips` are serialized only if set.
+    /// All ports of a multi-port service, starting with `port`. Like `vips`, it is serialized only if set, so that
+    /// the manifest equals that of the last release.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ports: Vec<PortRange>,
     /// The subset of [`SettingsBuilder::vips`](super::SettingsBuilder::vips) that the service listens on. Empty means all VIPs.
@@ -70,7 +70,7 @@ pub struct ServiceSettings {
     /// The largest MSS to advertise and use (RFC 9293 3.7.1). The default is derived from the MTU.
     #[serde(default)]
     pub max_segment_bytes: Option<u16>,
-    /// Access rules and routes. Serialized only if set, for compatibility with older nodes.
+    /// Access rules and routes. Serialized only if set, like `ports`.
     #[serde(default, skip_serializing_if = "Clients::is_default")]
     pub clients: Clients,
     /// If set, the service terminates TLS. A handshake keeps its own copy, so snapshots do not need this.

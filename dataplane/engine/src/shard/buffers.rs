@@ -65,7 +65,7 @@ impl Shard {
         Ok(())
     }
 
-    /// Older releases reject unknown fields in a stored service, so these are stored apart from it.
+    /// The last release rejects unknown fields in a stored service, so these are stored apart from it.
     pub(super) fn save_fixed_buffers(&self, out: &mut Writer<'_>) {
         for (index, service) in (0..=u16::MAX).zip(&self.config.services) {
             if service.fixes_send_buffer || service.fixes_recv_buffer {

@@ -119,7 +119,7 @@ fn fire_retransmit_timer(tcb: &mut Tcb, cx: &mut Context<'_>) {
     if expired_in_outage {
         tcb.set(TcbFlags::KICK);
     } else if tcb.has(TcbFlags::SLOW_READER) {
-        // The wait is not the peer's fault. An older release restores no queue, and needs the timer.
+        // The wait is not the peer's fault, so the timer only starts again.
         tcb.deadlines.retransmit = cx.now.plus_us(cx.config.tcp.max_rto_us);
     } else if tcb.sent.count > 0 {
         retransmission_timeout(tcb, cx);

@@ -321,7 +321,7 @@ impl Mirror {
             legs,
             comparison,
             started,
-            // Older releases do not record this, and assuming input is safe.
+            // A section corrects this.
             has_input: started,
             promoted: input.bool(what)?,
             throttled: input.bool(what)?,
