@@ -337,6 +337,25 @@ mod tests {
     }
 
     #[test]
+    fn stored_list_of_taken_nics_opens() {
+        let profile = hw_profiles::load("virtio", None).unwrap();
+        let machine = machine(true, default_route);
+        for (name, mac) in [("eth2", "52:54:00:00:00:02\n"), ("eth3", "52:54:00:00:00:03\n")] {
+            machine.mkdir(&format!("sys/bus/pci/devices/0000:00:04.0/net/{name}"));
+            machine.write(&format!("sys/class/net/{name}/address"), mac);
+        }
+        let is_taken = |address| {
+            let nic = Nic::find(address, &profile, &machine.system).unwrap();
+            persist::is_taken(&nic, &machine.system)
+        };
+        assert_eq!([ADDRESS, "0000:00:04.0"].map(is_taken), [false, false]);
+
+        let stored = include_str!("../../tests/stored/0.3.0/taken-cards");
+        machine.write("etc/holdfast/taken-cards", stored);
+        assert_eq!([ADDRESS, "0000:00:04.0"].map(is_taken), [true, true]);
+    }
+
+    #[test]
     fn take_does_not_apply_to_replacement_nic() {
         let profile = hw_profiles::load("virtio", None).unwrap();
         let machine = machine(true, default_route);

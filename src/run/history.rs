@@ -123,6 +123,27 @@ impl HistoryFile {
 mod tests {
     use super::*;
 
+    /// The digest hashes the output of the `toml` crate. If that changed, an outdated file would count as a new edit.
+    #[test]
+    fn stored_history_still_identifies_the_outdated_file() {
+        for release in ["0.5.0", "0.7.0"] {
+            let stored = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/stored").join(release);
+            let (path, mut warnings) = (stored.join("outdated.toml"), Vec::new());
+            let outdated = config::load(&path, &mut warnings).unwrap();
+            assert_eq!(outdated.shared_digest(), 7_268_084_036_894_786_241, "{release}");
+
+            let file =
+                HistoryFile { path: stored.join("configuration.json"), written: Mutex::default() };
+            let history = file.read(&mut warnings).at_start(stamp(&outdated, &path));
+            assert!(warnings.is_empty(), "{release}: {warnings:?}");
+
+            let newer = outdated.with_cluster(history.newer_source().unwrap(), true).unwrap();
+            let edited = outdated.source.text().replace("port = 5432", "port = 6432");
+            let expected = config::parse(&edited, &path, &mut warnings).unwrap();
+            assert_eq!(newer.manifest().text(), expected.manifest().text(), "{release}");
+        }
+    }
+
     #[test]
     fn version_1_opens_and_a_damaged_file_is_reported() {
         let directory = tempfile::tempdir().unwrap();

@@ -13,6 +13,38 @@ fn json(schema: u32) -> Value {
 }
 
 #[test]
+fn stored_results_open() {
+    for (release, requests, samples, p99_ns) in
+        [("0.1.0", 874, 876, 7_806_975), ("0.7.0", 3_844, 3_846, 7_413_759)]
+    {
+        let stored = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/stored");
+        let path = stored.join(release).join("perf.json");
+        let [result] = &RunResult::read_file(&path).unwrap()[..] else { panic!("{release}") };
+        assert_eq!((result.version.as_str(), result.requests), (release, requests));
+
+        let histogram = result.latency_ns.as_ref().unwrap().histogram().unwrap();
+        assert_eq!((histogram.len(), histogram.value_at_quantile(0.99)), (samples, p99_ns));
+
+        let file: Value = serde_json::from_slice(&fs::read(path).unwrap()).unwrap();
+        assert_contains(&serde_json::to_value(result).unwrap(), &file);
+    }
+}
+
+/// Asserts that `read` has every value of `file`. It may also have fields that were added later.
+fn assert_contains(read: &Value, file: &Value) {
+    match file {
+        Value::Object(fields) => {
+            fields.iter().for_each(|(name, field)| assert_contains(&read[name], field));
+        }
+        Value::Array(items) => {
+            items.iter().enumerate().for_each(|(index, item)| assert_contains(&read[index], item));
+        }
+        Value::Number(number) => assert_eq!(read.as_f64(), number.as_f64()),
+        _ => assert_eq!(read, file),
+    }
+}
+
+#[test]
 fn latency_round_trips_through_json() {
     let recorded = histogram((1..=10_000).map(|n| n * 37));
     let summary = LatencySummary::of(&recorded).unwrap().unwrap();

@@ -81,3 +81,21 @@ pub fn write(path: &Path, records: &[Record]) -> anyhow::Result<()> {
         )
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use engine::shard::ReplayCause;
+
+    use super::*;
+
+    #[test]
+    fn stored_file_opens() {
+        let stored = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/stored");
+        let records = read(&stored.join("0.4.0/stale-backends.json")).unwrap();
+
+        let addresses = Vec::from_iter(records.iter().map(|record| record.address.to_string()));
+        assert_eq!(addresses, ["10.77.0.10:9000", "10.77.0.10:9001"]);
+        assert_eq!(records[0].staleness().cause(), Some(ReplayCause::ActiveLost));
+        assert_eq!(records[1].staleness(), Staleness::WRITTEN);
+    }
+}

@@ -7,6 +7,7 @@
 
 mod membership;
 mod recovery;
+mod stored;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -17,7 +18,8 @@ use controlplane::{NodeId, NodeName, View};
 use quorum::{Disk, Role, Voter, Voters};
 use random::Random;
 
-const NAMES: [&str; 3] = ["a", "b", "witness"];
+/// These names and that of the cluster are those of the files in `tests/stored`.
+const NAMES: [&str; 3] = ["a", "b", "w"];
 const A: usize = 0;
 const B: usize = 1;
 const WITNESS: usize = 2;
@@ -28,7 +30,7 @@ fn name(index: usize) -> NodeName {
 
 fn voters(index: usize, witness: Option<usize>) -> Voters {
     let others = (0..3).filter(|other| *other != index).map(name).collect();
-    Voters::new("sim", name(index), others, witness.map(name))
+    Voters::new("lab", name(index), others, witness.map(name))
 }
 
 /// A simulated disk with fault injection.
