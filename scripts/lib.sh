@@ -5,9 +5,8 @@ set -euo pipefail
 
 REPO=$(cd "${BASH_SOURCE[0]%/*}/.." && pwd)
 TARGET=${CARGO_TARGET_DIR:-$REPO/target}
-# The Cargo profile whose binaries the scripts run. `dev` has all assertions, and `checked` is its deprecated alias.
+# The Cargo profile whose binaries the scripts run. `dev` has all assertions.
 HOLDFAST_PROFILE=${HOLDFAST_PROFILE:-release}
-[ "$HOLDFAST_PROFILE" != checked ] || HOLDFAST_PROFILE=dev
 PROFILE_DIR=$TARGET/$HOLDFAST_PROFILE
 [ "$HOLDFAST_PROFILE" != dev ] || PROFILE_DIR=$TARGET/debug
 # `holdfast lab` and `holdfast try` say where they are installed.
