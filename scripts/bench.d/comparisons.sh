@@ -160,7 +160,7 @@ run_comparisons() {
     local LONE_DETECTION_MS=50
     while read -r users name; do
         IFS=, read -r comparison shared_with <<<"$users"
-        read -r name stage description < <(chosen_measurements '' "$name")
+        read -r name stage description < <(chosen_measurements "$name")
         COMPARISON=$comparison SHARED_WITH=$shared_with run_once "$1" "$name" "$stage" "$description" </dev/null
     done < <(shared_schedule "$@" && extra_schedule "$@")
     clear_stage

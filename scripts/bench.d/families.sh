@@ -20,7 +20,7 @@ declare -A LOADS=(
 family() {
     local load
     for load in $3; do
-        MEASUREMENTS+="$1_$load | $1 | 0 | $4, ${LOADS[$load]}"$'\n'
+        MEASUREMENTS+="$1_$load | $1 | $4, ${LOADS[$load]}"$'\n'
         eval "measure_$1_$load() { $2 $load; }"
     done
 }

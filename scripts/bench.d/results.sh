@@ -2,21 +2,18 @@
 # shellcheck shell=bash
 # shellcheck disable=SC2154 # bench sets the options
 
-# The table of measurements as lines of: name, stage, goals (commas between), description; tabs between.
+# The table of measurements as lines of: name, stage, description; tabs between.
 measurement_rows() {
-    awk -F' *[|] *' 'NF == 4 { gsub(/^ +/, "", $1); gsub(/ /, ",", $3); printf "%s\t%s\t%s\t%s\n", $1, $2, $3, $4 }' \
-        <<<"$MEASUREMENTS"
+    awk -F' *[|] *' 'NF == 3 { gsub(/^ +/, "", $1); printf "%s\t%s\t%s\n", $1, $2, $3 }' <<<"$MEASUREMENTS"
 }
 is_measurement() { grep -qxF -- "$1" < <(measurement_rows | cut -f1); }
-list_measurements() { measurement_rows | awk -F'\t' '{ printf "%-18s goals %-8s %s\n", $1, $3, $4 }'; }
+list_measurements() { measurement_rows | awk -F'\t' '{ printf "%-18s %s\n", $1, $3 }'; }
 
-# chosen_measurements GOALS NAMES: lines of name, stage, description.
+# chosen_measurements NAMES: lines of name, stage, description.
 chosen_measurements() {
-    measurement_rows | awk -F'\t' -v goals="$1" -v names="$2" '
-        BEGIN { count = split(goals, g, " "); for (i in g) wanted[g[i]]; split(names, n, " "); for (i in n) named[n[i]] }
-        { serves = $1 in named
-          split($3, own, ","); for (i in own) if (count > 0 && own[i] in wanted) serves = 1
-          if (serves) print $1, $2, $4 }'
+    measurement_rows | awk -F'\t' -v names="$1" '
+        BEGIN { split(names, n, " "); for (i in n) named[n[i]] }
+        $1 in named { print $1, $2, $3 }'
 }
 
 # note_run NUMBER CODE: keeps what a run found, and shows it.
@@ -67,19 +64,14 @@ STATISTICS=$MEDIAN'
 # Everything that --json writes.
 make_document() {
     jq -s "$STATISTICS" "$WORK/runs" >"$WORK/statistics.json"
-    jq --slurpfile machine "$WORK/machine.json" --argjson quick "$quick" \
-        '$machine[0] as $machine | '"$(cat "$REPO/scripts/bench.d/goals.jq")" "$WORK/statistics.json" |
-        jq --arg goals "$goals" '($goals | split(" ") | map(select(. != "") | tonumber)) as $wanted
-            | map(select(.runs != {} and ($wanted == [] or .goal as $goal | $wanted | index($goal))))' >"$WORK/goals.json"
     jq -s --arg table "$(comparison_rows)" "$MEDIAN$(cat "$REPO/scripts/bench.d/comparisons.jq")" "$WORK/runs" \
         >"$WORK/comparisons.json"
     jq -n --slurpfile comparisons "$WORK/comparisons.json" --slurpfile machine "$WORK/machine.json" \
-        --slurpfile goals "$WORK/goals.json" \
         --slurpfile statistics "$WORK/statistics.json" --argjson quick "$quick" --argjson runs "$runs" \
         --argjson seconds "$seconds" --arg commit "$(git -C "$REPO" rev-parse --short HEAD 2>/dev/null || echo unknown)" \
         --arg finished "$(date -u +%Y-%m-%dT%H:%M:%SZ)" --slurpfile all "$WORK/runs" '
         {schema: 1, machine: $machine[0], commit: $commit, finished: $finished, quick: $quick, runs_each: $runs,
-         seconds_each: $seconds, comparisons: $comparisons[0], goals: $goals[0], measurements: $statistics[0],
+         seconds_each: $seconds, comparisons: $comparisons[0], measurements: $statistics[0],
          runs: $all}' >"$WORK/document.json"
 }
 
@@ -89,14 +81,6 @@ print_measurements() {
             + (if .value.errors == [] then "" else " (failed: \(.value.errors | length))" end)] | @tsv' "$WORK/document.json" |
         awk -F'\t' 'BEGIN { printf "\n%-18s %12s %12s %12s  %-13s %4s  %s\n", "measurement", "median", "min", "max", "unit", "runs", "" }
             { printf "%-18s %12s %12s %12s  %-13s %4s  %s\n", $1, $2, $3, $4, $5, $6, $7 }'
-}
-
-print_goals() {
-    jq -r "$ROUND"' .goals[] | [.goal, .what, (.value | rounded), .unit,
-            (if .target == null then "-" else "\(.relation) \(.target | rounded)" end),
-            (if .met == null then "-" elif .met then "yes" else "NO" end)] | @tsv' "$WORK/document.json" |
-        awk -F'\t' 'BEGIN { printf "\n%-5s %-58s %12s %-12s %10s  %s\n", "goal", "(deprecated; ratios are not paired)", "value", "unit", "target", "met" }
-            { printf "%-5s %-58s %12s %-12s %10s  %s\n", $1, $2, $3, $4, $5, $6 }'
 }
 
 print_comparisons() {
@@ -111,20 +95,17 @@ print_comparisons() {
 }
 
 print_tables() {
-    if [ -n "$goals$names" ]; then
-        print_measurements
-        print_goals
-    fi
+    [ -z "$names" ] || print_measurements
     [ ${#comparisons[@]} -eq 0 ] || print_comparisons
     jq -r '"\n\(.machine.fingerprint); \(.runs_each) runs of \(.seconds_each) s each; commit \(.commit)"' "$WORK/document.json"
 }
 
-# print_changes FILE: prints the changes since an earlier result. Results of older releases contain only goals.
+# print_changes FILE: prints the changes since an earlier result. Results of older releases contain no comparisons.
 print_changes() {
     local changes
     changes=$(
         print_comparison_changes "$1"
-        if [ -n "$goals$names" ] || jq -e '(.comparisons // []) == []' "$1" >/dev/null; then print_goal_changes "$1"; fi
+        if [ -n "$names" ] || jq -e '(.comparisons // []) == []' "$1" >/dev/null; then print_measurement_changes "$1"; fi
     )
     printf '%s\n' "${changes:-$'\n'"$1 has no results in common with this run"}"
 }
@@ -139,13 +120,14 @@ print_comparison_changes() {
             { printf format, $1, $2, $3, $4, $5, $6 }'
 }
 
-print_goal_changes() {
-    jq -r --slurpfile before "$1" "$ROUND"' ($before[0].goals | map({key: "\(.goal) \(.part)", value: .value}) | from_entries) as $old
-        | .goals[] | ($old["\(.goal) \(.part)"]) as $was | select($was != null and .value != null)
-        | [.goal, .what, ($was | rounded), (.value | rounded), .unit,
-           (if $was == 0 then "-" else "\((.value / $was - 1) * 1000 | round / 10) %" end)] | @tsv' "$WORK/document.json" |
-        awk -F'\t' -v file="$1" 'NR == 1 { printf "\n%-5s %-58s %12s %12s %-12s %9s\n", "goal", "compared with " file, "before", "after", "unit", "change" }
-            { printf "%-5s %-58s %12s %12s %-12s %9s\n", $1, $2, $3, $4, $5, $6 }'
+print_measurement_changes() {
+    jq -r --slurpfile before "$1" "$ROUND"' .measurements | to_entries[] | .value as $now
+        | $before[0].measurements[.key] as $was | select($now.median and $was.median and $was.unit == $now.unit)
+        | [.key, ($was.median | rounded), ($now.median | rounded), $now.unit,
+           "\(($now.median / $was.median - 1) * 1000 | round / 10) %"] | @tsv' "$WORK/document.json" |
+        awk -F'\t' -v file="$1" -v format='%-24s %12s %12s  %-13s %9s\n' '
+            NR == 1 { printf "\ncompared with %s\n" format, file, "measurement", "before", "after", "unit", "change" }
+            { printf format, $1, $2, $3, $4, $5 }'
 }
 
 # The result files of each measurement's median run, one each.

@@ -8,7 +8,7 @@ need_root() { :; }
 nproc() { echo 2; }
 mktemp() { command mktemp -d -p "$SCRATCH"; }
 install_yardsticks() { :; }
-describe_machine() { echo '{"fingerprint": "test machine", "clock_ghz": 2}'; }
+describe_machine() { echo "{\"fingerprint\": \"${FINGERPRINT:-test machine}\"}"; }
 warn_if_busy() { :; }
 take_cores() { :; }
 give_cores_back() { :; }
