@@ -166,16 +166,22 @@ fn pair_with_groups_gains_a_witness_by_a_rolling_restart() {
 #[test]
 #[ignore = "slow: run with scripts/test --all"]
 fn voters_of_a_version_1_register_can_be_replaced_after_an_upgrade() {
-    let lab = Lab::up_with(&["--tls"]).with_binary(&build("bcb18951"));
+    let lab = Lab::up_with(&["--tls"]);
+    for voter in ["a", "b", "w"] {
+        let stored = format!("{}/tests/stored/0.1.0/register/{voter}", env!("CARGO_MANIFEST_DIR"));
+        lab.sh(&format!("cp -r '{stored}' $LAB_DIR/{voter}.register"));
+    }
     let (clients, services, edits) = (Vec::new(), services(&lab), String::new());
     let mut cluster = Cluster { clients, services, edits, lab };
-    cluster.lab.run_with(&[&cluster.settings()[..], &[("LAB_NO_INIT", "")]].concat(), &["start"]);
+    let last_release = build("last-release");
+    let settings = [&cluster.settings()[..], &[("LAB_HOLDFAST", &last_release)]].concat();
+    cluster.lab.run_with(&settings, &["start"]);
     cluster.clients = connect(&cluster.lab, true);
+
+    // The witness keeps running the last release until it is replaced.
     cluster.restart_nodes();
-    let version = || cluster.lab.node("a").details["register"]["state_version"].clone();
-    assert_eq!(version(), 1, "an upgrade should still allow a rollback");
+    assert_eq!(cluster.lab.node("a").details["register"]["state_version"], 3);
     cluster.replace("w", "39");
     cluster.replace("b", "32");
-    assert_eq!(version(), 3);
     cluster.survive_a_crash();
 }

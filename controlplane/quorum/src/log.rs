@@ -1,16 +1,18 @@
 //! A voter's persistent state: its vote, the decided view, and the log entries.
 //!
 //! The state is small, so every write stores all of it. Committed entries are applied to the view, and only a few are
-//! retained for lagging voters. The format is little-endian: the version (u16), a digest of the owner (32 bytes), the
-//! term, vote, commit index, and the view's index and term (u64 each), the view as JSON (with a u16 length), the number
-//! of entries (u16), and each entry's term and index (u64 each) and data (with a u16 length).
+//! retained for lagging voters. The format is little-endian:
 //!
-//! Version 2 is written once a second group has used the register. It stores one line of JSON per group, and entries of
-//! all groups except the first start with the group number (u8).
+//! - the version (u16), a digest of the owner (32 bytes), this voter's ID (u64) and the [roster](Roster::write);
+//! - the term, vote and commit index, and the index and term of the view and of the log's base (u64 each);
+//! - one line of JSON with the view of each group (with a u16 length);
+//! - the number of entries (u16), and each entry's term and index (u64 each), its data (with a u16 length), and whether
+//!   it changes the roster (u8). The data of all groups except the first starts with the group number (u8).
 //!
-//! Version 3 is written unless the voters still have the IDs that versions 1 and 2 derive from their names. The digest
-//! is followed by this voter's ID (u64) and the [roster](Roster::write), and each entry ends with whether it changes the
-//! roster (u8). A snapshot then starts with a zero byte and the roster.
+//! Versions 1 and 2 lack the ID, the roster and the last byte of each entry, because they derive each ID from the
+//! voter's name. They are still read, and the next write stores version 3.
+//!
+//! A snapshot consists of a zero byte, the roster and the views.
 
 use contract::{Epoch, MAX_GROUPS};
 use controlplane::{View, register::ViewError};
@@ -23,9 +25,8 @@ use crate::fields::{Reader, put_bytes};
 use crate::roster::{Roster, derive_id, legacy_id};
 use crate::voters::Voters;
 
-const VERSION: u16 = 1;
-const VERSION_WITH_GROUPS: u16 = 2;
-const VERSION_WITH_ROSTER: u16 = 3;
+pub(crate) const VERSION: u16 = 3;
+const FIRST_VERSION_WITH_ROSTER: u16 = 3;
 const ROSTER_MARKER: u8 = 0;
 /// Number of committed entries retained for lagging voters. A voter that lags further receives a snapshot.
 const RETAINED: u64 = 16;
@@ -34,9 +35,7 @@ const RETAINED: u64 = 16;
 pub enum LogError {
     #[error("the state is truncated or inconsistent")]
     Malformed,
-    #[error(
-        "unsupported state version {0}: this release supports up to version {VERSION_WITH_ROSTER}"
-    )]
+    #[error("unsupported state version {0}: this release supports up to version {VERSION}")]
     Version(u16),
     #[error(
         "the state belongs to a different voter, cluster or set of voters; check that [cluster] name and [register] \
@@ -55,8 +54,6 @@ pub(crate) struct Log {
     id: u64,
     /// The roster as of the last applied entry.
     roster: Roster,
-    /// Whether the roster is still that of versions 1 and 2.
-    has_legacy_roster: bool,
     pub hard_state: HardState,
     /// The decided view of each group. `view_index` and `view_term` identify the last applied entry.
     views: [View; MAX_GROUPS],
@@ -75,7 +72,6 @@ impl Log {
             voters,
             id,
             roster: Roster::default(),
-            has_legacy_roster: false,
             hard_state: HardState::default(),
             views: Default::default(),
             view_index: 0,
@@ -89,7 +85,7 @@ impl Log {
     /// Creates the initial state of versions 1 and 2.
     pub fn legacy(voters: Voters) -> Log {
         let (roster, id) = (Roster::legacy(voters.sorted()), legacy_id(voters.me()));
-        Log { roster, has_legacy_roster: true, ..Log::blank(voters, id) }
+        Log { roster, ..Log::blank(voters, id) }
     }
 
     /// Returns this blank state as the first of a new register. It starts with a snapshot, from which the other voters
@@ -120,11 +116,6 @@ impl Log {
         self.roster.id_of(self.voters.me()) == Some(self.id)
     }
 
-    /// Returns whether releases before 0.4.0 can read this state and take part in its register.
-    pub fn is_legacy(&self) -> bool {
-        self.has_legacy_roster && !self.has_pending_step()
-    }
-
     /// Returns whether a change of the roster has been proposed, but not applied.
     pub fn has_pending_step(&self) -> bool {
         self.entries.iter().any(changes_roster)
@@ -133,14 +124,6 @@ impl Log {
     /// Returns whether the group's next view may have any epoch. A first view may continue the epochs of a pair.
     pub fn accepts_any_epoch(&self, group: u8) -> bool {
         (self.roster.is_blank() || self.roster.origin != 0) && *self.view(group) == View::default()
-    }
-
-    pub fn version(&self) -> u16 {
-        match (self.is_legacy(), self.has_groups()) {
-            (true, false) => VERSION,
-            (true, true) => VERSION_WITH_GROUPS,
-            (false, _) => VERSION_WITH_ROSTER,
-        }
     }
 
     pub fn voters(&self) -> &Voters {
@@ -202,7 +185,6 @@ impl Log {
         }
         let step = ConfChange::parse_from_bytes(&entry.data).map_err(|_| LogError::Malformed)?;
         self.roster.apply(&step).ok_or(LogError::Malformed)?;
-        self.has_legacy_roster = false;
         // A new voter needs a snapshot, because the entries do not contain the whole roster.
         self.compact(0);
         Ok(Some(step))
@@ -229,10 +211,10 @@ impl Log {
     /// Replaces the log with a leader's snapshot.
     pub fn restore(&mut self, snapshot: &Snapshot) -> Result<(), LogError> {
         let mut reader = Reader(&snapshot.data);
+        // A leader of 0.7.0 omits the roster while it is still that of versions 1 and 2, and so this voter's too.
         if let [ROSTER_MARKER, rest @ ..] = reader.0 {
             reader = Reader(rest);
             self.roster = Roster::read(&mut reader).ok_or(LogError::Malformed)?;
-            self.has_legacy_roster = false;
         }
         self.views = read_views(reader.0)?;
         let metadata = snapshot.get_metadata();
@@ -246,13 +228,10 @@ impl Log {
 
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(1024);
-        let version = self.version();
-        out.extend(version.to_le_bytes());
+        out.extend(VERSION.to_le_bytes());
         out.extend(self.voters.digest());
-        if version == VERSION_WITH_ROSTER {
-            out.extend(self.id.to_le_bytes());
-            self.roster.write(&mut out);
-        }
+        out.extend(self.id.to_le_bytes());
+        self.roster.write(&mut out);
         let HardState { term, vote, commit, .. } = self.hard_state;
         let numbers = [term, vote, commit, self.view_index, self.view_term];
         let base = [self.base_index, self.base_term];
@@ -263,7 +242,7 @@ impl Log {
             out.extend(entry.term.to_le_bytes());
             out.extend(entry.index.to_le_bytes());
             put_bytes(&mut out, &entry.data);
-            out.extend((version == VERSION_WITH_ROSTER).then_some(u8::from(changes_roster(entry))));
+            out.push(u8::from(changes_roster(entry)));
         }
         out
     }
@@ -271,7 +250,7 @@ impl Log {
     pub fn decode(bytes: &[u8], voters: Voters) -> Result<Log, LogError> {
         let mut reader = Reader(bytes);
         let version = reader.u16().ok_or(LogError::Malformed)?;
-        if !(VERSION..=VERSION_WITH_ROSTER).contains(&version) {
+        if !(1..=VERSION).contains(&version) {
             return Err(LogError::Version(version));
         }
         if reader.take(32).ok_or(LogError::Malformed)? != voters.digest() {
@@ -289,9 +268,8 @@ impl Log {
     }
 
     fn read(&mut self, reader: &mut Reader<'_>, version: u16) -> Option<()> {
-        if version == VERSION_WITH_ROSTER {
+        if version >= FIRST_VERSION_WITH_ROSTER {
             (self.id, self.roster) = (reader.u64()?, Roster::read(reader)?);
-            self.has_legacy_roster = false;
         }
         self.hard_state.term = reader.u64()?;
         self.hard_state.vote = reader.u64()?;
@@ -347,11 +325,8 @@ impl Storage for Log {
         if self.view_index < request_index {
             return Err(Error::Store(StorageError::SnapshotTemporarilyUnavailable));
         }
-        let mut data = Vec::new();
-        if !self.has_legacy_roster {
-            data.push(ROSTER_MARKER);
-            self.roster.write(&mut data);
-        }
+        let mut data = vec![ROSTER_MARKER];
+        self.roster.write(&mut data);
         data.extend(self.views_as_text().into_bytes());
         let mut snapshot = Snapshot { data: data.into(), ..Snapshot::default() };
         let metadata = snapshot.mut_metadata();
@@ -395,7 +370,7 @@ fn read_entries(reader: &mut Reader<'_>, base: u64, version: u16) -> Option<Vec<
         let term = reader.u64()?;
         let index = reader.u64().filter(|index| *index == base + offset)?;
         let data = reader.bytes()?.to_vec().into();
-        let entry_type = match version == VERSION_WITH_ROSTER && reader.u8()? != 0 {
+        let entry_type = match version >= FIRST_VERSION_WITH_ROSTER && reader.u8()? != 0 {
             true => EntryType::EntryConfChange,
             false => EntryType::EntryNormal,
         };
@@ -444,30 +419,33 @@ mod tests {
     }
 
     #[test]
-    fn version_1_is_written_until_a_second_group_is_used() {
-        let json = br#"{"version":1,"epoch":1,"primary":null,"in_sync":[]}"#;
-        let view = View::from_json(json).unwrap();
-        assert_eq!(entry_data(0, &view), json);
-        let length = [json.len() as u8, 0];
-        let old = [&[1, 0][..], &voters("a").digest(), &[0; 56], &length, json, &[0, 0]].concat();
-        let mut log = Log::decode(&old, voters("a")).unwrap();
-        assert_eq!(log.encode(), old);
+    fn view_of_a_later_group_is_stored() {
+        let view = View { epoch: Epoch(1), ..View::default() };
         let third = Entry { data: entry_data(2, &view).into(), ..entry(1, 1) };
+        let mut log = Log::legacy(voters("a"));
         log.append(std::slice::from_ref(&third));
-        assert_eq!(log.encode()[0], 2, "an older release would skip the entry");
         log.apply(&third).unwrap();
         log.hard_state.commit = 1;
+
         let read = Log::decode(&log.encode(), voters("a")).unwrap();
-        assert_eq!(read.views(), [view.clone(), View::default(), view]);
+        assert_eq!(read.views(), [View::default(), View::default(), view]);
     }
 
     #[test]
-    fn pending_change_of_the_roster_is_stored_as_version_3() {
+    fn snapshot_without_a_roster_keeps_the_current_one() {
+        let view = View { epoch: Epoch(7), ..View::default() };
+        let snapshot = Snapshot { data: view.to_json().into_bytes().into(), ..Snapshot::default() };
+        let mut log = filled();
+        log.restore(&snapshot).unwrap();
+        assert_eq!((log.view(0), log.roster()), (&view, filled().roster()));
+    }
+
+    #[test]
+    fn pending_change_of_the_roster_is_stored() {
         let (mut log, name) = (filled(), NodeName::new("b").unwrap());
         let data = log.roster.step_toward(name, 7).write_to_bytes().unwrap().into();
         log.append(&[Entry { entry_type: EntryType::EntryConfChange, data, ..entry(41, 3) }]);
         let bytes = log.encode();
-        assert_eq!(bytes[0], 3, "an older release would skip the entry");
         let read = Log::decode(&bytes, voters("a")).unwrap();
         assert_eq!((read.id, read.roster, read.entries), (log.id, log.roster, log.entries));
         assert!((0..bytes.len()).all(|end| Log::decode(&bytes[..end], voters("a")).is_err()));

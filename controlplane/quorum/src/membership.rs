@@ -39,15 +39,12 @@ pub enum PeerState {
     Joining,
     /// The peer's state belongs to another register.
     Foreign,
-    /// The peer runs a release that cannot change the roster.
-    Outdated,
     Voting,
 }
 
 #[derive(Debug, Default)]
 struct Peer {
     seen_at: Option<u64>,
-    /// This is `None` for a release before 0.4.0.
     announced: Option<Announcement>,
     /// The last announcement to the peer, and its tick.
     sent: Option<(Announcement, u64)>,
@@ -109,11 +106,11 @@ impl Membership {
         from: NodeName,
         bytes: &'a [u8],
     ) -> Option<(u64, &'a [u8])> {
-        let peer = self.peers.get_mut(&from)?;
+        // An empty message is a probe, whose sender runs no voter.
+        let peer = self.peers.get_mut(&from).filter(|_| !bytes.is_empty())?;
         peer.seen_at = Some(self.ticks);
         let Some((announced, message)) = Announcement::split(bytes) else {
-            // Older releases send empty messages instead of announcements.
-            peer.announced.take_if(|_| bytes.is_empty());
+            // While its `register.state` has version 1 or 2, a voter of 0.7.0 sends Raft messages without announcements.
             return (log.roster().origin == 0).then(|| (legacy_id(from), bytes));
         };
         let announced = peer.announced.insert(announced);
@@ -161,8 +158,7 @@ impl Membership {
     pub fn state_of(&self, log: &Log, name: NodeName) -> PeerState {
         match &self.peers[&name].announced {
             _ if !self.was_seen_within(name, UNREACHABLE_TICKS) => PeerState::Unreachable,
-            None if log.is_legacy() => PeerState::Voting,
-            None => PeerState::Outdated,
+            None => PeerState::Unreachable,
             Some(peer) if peer.has_failed_disk => PeerState::FailedDisk,
             Some(peer) if !peer.receives => PeerState::OneWay,
             Some(peer) if is_foreign(log, peer) => PeerState::Foreign,
@@ -225,7 +221,7 @@ impl Membership {
             .filter(|(name, peer)| !is_foreign(log, peer) && roster.id_of(*name) != Some(peer.id));
         // Fill a vacancy before creating another.
         let (name, newcomer) = newcomers.min_by_key(|(name, _)| roster.id_of(*name).is_some())?;
-        // The proposal excludes voters of older releases, so it must not depend on them.
+        // Without a majority, the step could not be committed.
         let members = 1 + self.connected().filter(|(name, it)| is_member(log, *name, it)).count();
         (members >= self.majority()).then(|| roster.step_toward(name, newcomer.id))
     }

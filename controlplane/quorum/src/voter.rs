@@ -25,7 +25,7 @@ use raft::{Config, RawNode, SnapshotStatus, StateRole};
 use slog::Logger;
 use thiserror::Error;
 
-use crate::log::{Log, LogError, entry_data};
+use crate::log::{self, Log, LogError, entry_data};
 use crate::membership::{Membership, PeerState};
 use crate::recovery::{Obstacle, Recovery};
 use crate::roster::derive_id;
@@ -95,7 +95,7 @@ pub struct RaftStatus {
     pub id: u64,
     /// Whether the register counts this voter's votes.
     pub is_member: bool,
-    /// The format version of the saved state.
+    /// The format version in which the state is saved.
     pub state_version: u16,
 }
 
@@ -239,7 +239,7 @@ impl Voter {
             commit: raft.raft_log.committed,
             id: raft.id,
             is_member: self.raft.store().is_member(),
-            state_version: self.raft.store().version(),
+            state_version: log::VERSION,
         }
     }
 
@@ -600,11 +600,7 @@ impl Voter {
             let log = self.raft.store();
             let to = log.roster().name_of(message.to).or(self.membership.name_of(message.to));
             let Some(to) = to else { continue };
-            // The announcement hides the message from older releases, which would not apply a change of the roster.
-            let mut bytes = match log.is_legacy() {
-                true => Vec::new(),
-                false => self.membership.announcement(log, to).encode(),
-            };
+            let mut bytes = self.membership.announcement(log, to).encode();
             if message.write_to_vec(&mut bytes).is_ok() {
                 send(to, &bytes);
             }

@@ -45,7 +45,7 @@ impl Voters {
         &self.others
     }
 
-    /// Returns the state that `--init` created in releases before 0.4.0, for tests of such registers.
+    /// Returns the state of an unused register of version 1 after its migration, for tests. It needs no creation.
     #[must_use]
     pub fn legacy_state(&self) -> Vec<u8> {
         Log::legacy(self.clone()).encode()

@@ -65,7 +65,6 @@ fn problem(peer: PeerState, voter: &quorum::thread::Status) -> Option<&'static s
         PeerState::Foreign => {
             "it belongs to another register; this resolves itself once all voters are running and upgraded"
         }
-        PeerState::Outdated => "it cannot vote with its release; upgrade it",
     })
 }
 

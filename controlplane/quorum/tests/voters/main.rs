@@ -15,7 +15,7 @@ use std::io;
 use contract::{Epoch, Incarnation};
 use controlplane::register::{Change, Usage};
 use controlplane::{NodeId, NodeName, View};
-use quorum::{Disk, Role, Voter, Voters};
+use quorum::{Disk, Role, Voter, Voters, is_announcement};
 use random::Random;
 
 /// These names and that of the cluster are those of the files in `tests/stored`.
@@ -78,6 +78,8 @@ struct World {
     usage: [Usage; 2],
     /// Whether voters were restored from backups, and can therefore decide an epoch again.
     may_fork: bool,
+    /// Whether each voter's Raft messages lose the announcement that precedes them.
+    omits_announcements: [bool; 3],
 }
 
 impl World {
@@ -102,6 +104,7 @@ impl World {
             group: 0,
             usage: Default::default(),
             may_fork: false,
+            omits_announcements: [false; 3],
         };
         for index in 0..3 {
             world.disks[index].durable = Some(voters(index, witness).legacy_state());
@@ -172,7 +175,11 @@ impl World {
         } else {
             self.voters[index] = None;
         }
-        for (to, bytes) in out {
+        for (to, mut bytes) in out {
+            if self.omits_announcements[index] && !is_announcement(&bytes) {
+                let length = (0..bytes.len()).rfind(|end| is_announcement(&bytes[..*end]));
+                bytes.drain(..length.unwrap());
+            }
             let to = (0..3).find(|other| name(*other) == to).unwrap();
             self.transmit(index, to, bytes);
         }

@@ -106,3 +106,27 @@ fn register_continues_from_the_files_of_each_version() {
         world.assert_recovers();
     }
 }
+
+#[test]
+fn older_versions_are_rewritten_as_version_3() {
+    for Expected { release, witness_id, views, .. } in &EXPECTED[..2] {
+        let mut world = World::from_files_of(release);
+        world.run_ms(2_000);
+        assert_eq!([A, B, WITNESS].map(|index| world.state_version(index)), [3; 3], "{release}");
+
+        (0..3).for_each(|index| world.start(index));
+        world.run_ms(2_000);
+        assert_eq!(world.voter(WITNESS).raft_status().id, *witness_id, "{release}");
+        assert_eq!(describe(world.voter(A).view(0)), views[0], "{release}");
+    }
+}
+
+/// With a file of version 1 or 2, a voter of 0.7.0 sends its Raft messages without announcements.
+#[test]
+fn migrated_voter_decides_with_voters_of_0_7_0() {
+    for migrated in [A, WITNESS] {
+        let mut world = World::from_files_of("0.1.0");
+        world.omits_announcements = [A, B, WITNESS].map(|index| index != migrated);
+        world.assert_recovers();
+    }
+}
