@@ -1,7 +1,7 @@
 //! What a voter reports about itself to the others, periodically and ahead of its Raft messages.
 //!
 //! The format is a zero byte, the flags (u8), the ID (u64), the [roster](Roster::write) and a [`Summary`]. No Raft
-//! message starts with a zero byte, so releases before 0.4.0 ignore an announcement and anything that follows it.
+//! message starts with a zero byte, so a receiver can tell whether an announcement precedes it.
 
 use crate::fields::Reader;
 use crate::roster::Roster;
@@ -20,10 +20,9 @@ pub(crate) struct Announcement {
     pub receives: bool,
     /// Whether an operator has declared that the register is new.
     pub init: bool,
-    /// Whether the sender cannot save its state. It then clears `receives` too, which older releases understand.
+    /// Whether the sender cannot save its state. It then clears `receives` too, so that it does not count as connected.
     pub has_failed_disk: bool,
-    /// This is `None` for releases up to 0.5.0.
-    pub summary: Option<Summary>,
+    pub summary: Summary,
 }
 
 impl Announcement {
@@ -33,9 +32,7 @@ impl Announcement {
         let mut out = vec![MARKER, flags.iter().map(|(set, bit)| u8::from(*set) * bit).sum()];
         out.extend(self.id.to_le_bytes());
         self.roster.write(&mut out);
-        if let Some(summary) = &self.summary {
-            summary.write(&mut out);
-        }
+        self.summary.write(&mut out);
         out
     }
 
@@ -46,9 +43,9 @@ impl Announcement {
         let [receives, init, has_failed_disk] =
             [RECEIVES, INIT, FAILED_DISK].map(|bit| flags & bit != 0);
         let roster = Roster::read(&mut reader)?;
-        let (summary, rest) = Summary::split(reader.0).unzip();
+        let (summary, rest) = Summary::split(reader.0)?;
         let announcement = Announcement { id, roster, receives, init, has_failed_disk, summary };
-        Some((announcement, rest.unwrap_or(reader.0)))
+        Some((announcement, rest))
     }
 }
 

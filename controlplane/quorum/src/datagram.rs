@@ -15,9 +15,9 @@ use controlplane::NodeName;
 use thiserror::Error;
 
 const MAGIC: [u8; 4] = *b"HFRV";
-const VERSION: u16 = 1;
-/// The same format under a new version number, so that releases without group support reject it.
-const VERSION_WITH_GROUPS: u16 = 2;
+const VERSION: u16 = 2;
+/// Version 1 has the same format. 0.7.0 sends it unless the cluster has groups.
+const OLDEST_VERSION: u16 = 1;
 const TAG_BYTES: usize = 16;
 /// Number of ended incarnations to remember for each voter, since their datagrams may still be in flight.
 const MAX_STALE_INCARNATIONS: usize = 16;
@@ -29,7 +29,7 @@ pub enum DatagramError {
     #[error("invalid register datagram: malformed or truncated")]
     Malformed,
     #[error(
-        "unsupported register datagram version {0}: this release supports up to version {VERSION_WITH_GROUPS}"
+        "unsupported register datagram version {0}: this release supports up to version {VERSION}"
     )]
     Version(u16),
     #[error(
@@ -67,7 +67,6 @@ impl Key {
 /// The authenticated channel between this voter and one peer.
 #[derive(Debug)]
 pub(crate) struct Channel {
-    version: u16,
     key: Key,
     me: NodeName,
     peer: NodeName,
@@ -100,7 +99,6 @@ impl Channel {
     /// Creates a channel. `incarnation` identifies this process and must be random and nonzero.
     pub fn new(key: Key, me: NodeName, peer: NodeName, incarnation: u64) -> Channel {
         Channel {
-            version: VERSION,
             key,
             me,
             peer,
@@ -120,16 +118,11 @@ impl Channel {
         self.peer
     }
 
-    /// Switches to the version that only voters with group support can read.
-    pub fn require_groups(&mut self) {
-        self.version = VERSION_WITH_GROUPS;
-    }
-
     pub fn seal(&mut self, message: &[u8]) -> Vec<u8> {
         self.sent += 1;
         let mut out = Vec::with_capacity(message.len() + 128);
         out.extend(MAGIC);
-        out.extend(self.version.to_le_bytes());
+        out.extend(VERSION.to_le_bytes());
         for name in [self.me, self.peer] {
             out.push(name.as_str().len() as u8);
             out.extend(name.as_str().as_bytes());
@@ -197,7 +190,7 @@ impl Channel {
         }
         let version = datagram.get(4..6).ok_or(Malformed)?;
         let version = u16::from_le_bytes([version[0], version[1]]);
-        if version != VERSION && version != VERSION_WITH_GROUPS {
+        if !(OLDEST_VERSION..=VERSION).contains(&version) {
             return Err(DatagramError::Version(version));
         }
 
@@ -307,15 +300,21 @@ mod tests {
     }
 
     #[test]
-    fn voter_with_groups_requires_version_2_peers() {
-        let (mut left, mut right) = channels();
-        assert_eq!(left.seal(b"")[4], 1);
-        left.require_groups();
-        assert_eq!(left.open(&right.seal(b"")), Ok(None));
-        let hello = left.seal(b"");
-        assert_eq!(hello[4], 2);
-        right.open(&hello).unwrap();
-        assert_eq!(left.open(&right.seal(b"")), Ok(Some(&[][..])));
+    fn version_2_is_sent_and_version_1_is_also_accepted() {
+        let (mut left, mut right) = connected();
+        assert_eq!(left.seal(b"")[4], 2);
+
+        for (version, expected) in [
+            (0, Err(DatagramError::Version(0))),
+            (1, Ok(Some(&b"vote"[..]))),
+            (3, Err(DatagramError::Version(3))),
+        ] {
+            let mut datagram = left.seal(b"vote");
+            datagram[4] = version;
+            let (content, tag) = datagram.split_last_chunk_mut::<TAG_BYTES>().unwrap();
+            tag.copy_from_slice(&blake3::keyed_hash(&left.key.0, content).as_bytes()[..TAG_BYTES]);
+            assert_eq!(right.open(&datagram), expected);
+        }
     }
 
     #[test]

@@ -134,7 +134,7 @@ impl Membership {
             receives: self.was_seen_within(to, UNREACHABLE_TICKS) && !self.has_failed_disk,
             init: self.init,
             has_failed_disk: self.has_failed_disk,
-            summary: Some(self.summary),
+            summary: self.summary,
         }
     }
 

@@ -30,8 +30,6 @@ pub enum ProbeError {
     Unreachable(SocketAddr),
     #[error("cannot communicate with the witness at {0}: {1}")]
     Rejected(SocketAddr, DatagramError),
-    #[error("the witness at {0} runs an older release; upgrade it, and delete its register.state")]
-    Outdated(SocketAddr),
     #[error(
         "the witness at {0} has the state of an earlier register; stop it, delete its register.state, and start it"
     )]
@@ -67,11 +65,9 @@ pub fn probe_witness(setup: &Setup) -> Result<(), ProbeError> {
         let Some((length, _)) = received else { continue };
         match channel.open(&buffer[..length]) {
             Ok(None) => {}
-            Ok(Some([])) => return Err(ProbeError::Outdated(address)),
             Ok(Some(message)) => {
                 let is_blank = Announcement::split(message).is_some_and(|(witness, _)| {
-                    witness.roster.is_blank()
-                        && !witness.summary.is_some_and(|summary| summary.knows_a_view())
+                    witness.roster.is_blank() && !witness.summary.knows_a_view()
                 });
                 return is_blank.then_some(()).ok_or(ProbeError::UsedThere(address));
             }

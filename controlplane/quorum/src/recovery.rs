@@ -31,7 +31,6 @@ const SETTLE_TICKS: u64 = 100;
 /// What prevents the voters from replacing a register that has lost its majority.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Obstacle {
-    OlderRelease(NodeName),
     Holder(NodeName),
     LearnerHolds,
     UnreachableNode,
@@ -43,10 +42,6 @@ impl fmt::Display for Obstacle {
 
         f.write_str("a majority of the voters lost their state; ")?;
         match self {
-            Self::OlderRelease(voter) => write!(
-                f,
-                "upgrade and restart {voter}, or stop all voters and delete their register.state"
-            ),
             Self::Holder(node) => write!(f, "{RESTART} on {node}"),
             Self::LearnerHolds => {
                 write!(f, "{RESTART} on each node that is still a primary or a backup")
@@ -107,19 +102,16 @@ impl Census<'_> {
         if self.announced.iter().any(|(_, other)| self.is_shared(other)) {
             return Verdict::Discard;
         }
-        let older = self.announced.iter().find(|(_, voter)| voter.summary.is_none());
-        let obstacle = older.map(|(name, _)| Obstacle::OlderRelease(*name)).or(self.holder());
-        obstacle.map_or(Verdict::Discard, Verdict::Blocked)
+        self.holder().map_or(Verdict::Discard, Verdict::Blocked)
     }
 
-    /// Returns whether a majority votes with the state of `voter`. An older release reveals only its roster.
+    /// Returns whether a majority votes with the state of `voter`.
     fn is_shared(&self, voter: &Announcement) -> bool {
         let sharing = self.announced.iter().filter(|(name, other)| {
-            let summaries = voter.summary.zip(other.summary);
             other.roster == voter.roster
                 && other.roster.id_of(*name) == Some(other.id)
-                && summaries.is_none_or(|(ours, theirs)| ours.digest == theirs.digest)
-                && other.summary.is_none_or(|summary| !summary.is_behind)
+                && other.summary.digest == voter.summary.digest
+                && !other.summary.is_behind
         });
         sharing.count() > self.voters / 2
     }
@@ -139,7 +131,7 @@ impl Census<'_> {
     }
 
     fn summaries(&self) -> impl Iterator<Item = (NodeName, Summary)> {
-        self.announced.iter().filter_map(|(name, voter)| Some((*name, voter.summary?)))
+        self.announced.iter().map(|(name, voter)| (*name, voter.summary))
     }
 }
 
@@ -147,7 +139,7 @@ impl Census<'_> {
 #[derive(Debug, Default)]
 pub(crate) struct Recovery {
     verdict: Verdict,
-    digest: Option<u64>,
+    digest: u64,
     /// For how long neither the verdict nor the voter's state has changed.
     unchanged_ticks: u64,
     ticks_since_shared: Option<u64>,
@@ -156,7 +148,7 @@ pub(crate) struct Recovery {
 impl Recovery {
     pub fn tick(&mut self, census: &Census<'_>) {
         let verdict = census.verdict();
-        let digest = census.announced[0].1.summary.map(|summary| summary.digest);
+        let digest = census.announced[0].1.summary.digest;
         let is_unchanged = verdict == self.verdict && digest == self.digest;
 
         self.unchanged_ticks = if is_unchanged { self.unchanged_ticks + 1 } else { 0 };
@@ -185,34 +177,5 @@ impl Recovery {
             Verdict::Blocked(obstacle) if self.unchanged_ticks >= OBSTACLE_TICKS => Some(obstacle),
             _ => None,
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::roster::{Roster, legacy_id};
-
-    #[test]
-    fn older_release_is_an_obstacle_only_once_the_majority_is_lost() {
-        let names = ["a", "b", "witness"].map(|name| NodeName::new(name).unwrap());
-        let idle = Summary { holder: Holder::Nobody, reaches_all: true, ..Summary::default() };
-        let mut voters = names.map(|name| Announcement {
-            id: legacy_id(name),
-            roster: Roster::legacy(names),
-            receives: true,
-            init: false,
-            has_failed_disk: false,
-            summary: (name != names[2]).then_some(idle),
-        });
-        let verdict = |voters: &[Announcement]| {
-            Census { announced: names.into_iter().zip(voters).collect(), voters: 3 }.verdict()
-        };
-
-        voters[1].roster = Roster::default();
-        assert_eq!(verdict(&voters), Verdict::Shared);
-
-        voters[0].roster = Roster::default();
-        assert_eq!(verdict(&voters), Verdict::Blocked(Obstacle::OlderRelease(names[2])));
     }
 }

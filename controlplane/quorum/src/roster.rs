@@ -10,13 +10,13 @@ use crate::fields::{Reader, put_bytes};
 /// The default is the roster of a *blank* voter, which belongs to no register yet.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Roster {
-    /// Identifies the register: the ID of the voter that created it, or 0 if a release before 0.4.0 did.
+    /// Identifies the register: the ID of the voter that created it, or 0 if it began with state version 1.
     pub origin: u64,
     pub ids: BTreeMap<NodeName, u64>,
 }
 
 impl Roster {
-    /// Returns the roster of releases before 0.4.0, which derive each ID from the name.
+    /// Returns the roster of state versions 1 and 2, which derive each ID from the name.
     pub fn legacy(names: impl IntoIterator<Item = NodeName>) -> Roster {
         Roster { origin: 0, ids: names.into_iter().map(|name| (name, legacy_id(name))).collect() }
     }

@@ -1,14 +1,13 @@
 //! The part of an announcement on which [recovery](crate::recovery) is based.
 //!
 //! The format is a tag, the length of the rest (u8), the flags (u8), the digest (u64) and each group's epoch (u64).
-//! That is also a valid Protobuf field, which releases 0.4.0 and 0.5.0 skip as an unknown part of the Raft message.
+//! A reader skips any further bytes within that length, so fields can be appended.
 
 use contract::{Epoch, MAX_GROUPS};
 use controlplane::register::Holder;
 
 use crate::fields::Reader;
 
-/// Field 2047, with a length.
 const TAG: [u8; 2] = [0xfa, 0x7f];
 const LENGTH: u8 = 1 + 8 + 8 * MAX_GROUPS as u8;
 /// The two lowest bits of the flags are the holder.
@@ -64,13 +63,10 @@ impl Summary {
 
 #[cfg(test)]
 mod tests {
-    use protobuf::Message as _;
-    use raft::eraftpb::Message;
-
     use super::*;
 
     #[test]
-    fn summary_round_trips_and_older_releases_skip_it() {
+    fn summary_round_trips() {
         let summary = Summary {
             holder: Holder::Peer,
             reaches_all: false,
@@ -82,9 +78,7 @@ mod tests {
         summary.write(&mut bytes);
         assert!((0..bytes.len()).all(|end| Summary::split(&bytes[..end]).is_none()));
 
-        let message = Message { term: 7, ..Message::default() }.write_to_bytes().unwrap();
-        bytes.extend(&message);
-        assert_eq!(Summary::split(&bytes), Some((summary, &message[..])));
-        assert_eq!(Message::parse_from_bytes(&bytes).unwrap().term, 7);
+        bytes.extend(b"rest");
+        assert_eq!(Summary::split(&bytes), Some((summary, &b"rest"[..])));
     }
 }

@@ -201,7 +201,6 @@ impl Driver {
         let mut clock = tokio::time::interval(TICK);
         clock.set_missed_tick_behavior(MissedTickBehavior::Skip);
         let mut buffer = vec![0; MAX_DATAGRAM_BYTES];
-        self.choose_version();
         if !self.voter.raft_status().is_member {
             info!(
                 "this voter is new; waiting for the other voters to admit it, or to create the register"
@@ -299,7 +298,6 @@ impl Driver {
                 "this voter saved its state again, and has resumed voting"
             );
         }
-        self.choose_version();
         for (to, bytes) in self.out.drain(..) {
             if let Some(peer) = self.peers.iter_mut().find(|peer| peer.channel.peer() == to) {
                 let _lost = socket.send_to(&peer.channel.seal(&bytes), peer.address).await;
@@ -308,13 +306,6 @@ impl Driver {
         self.voter.publish(&self.channels);
         self.publish_status();
         Ok(())
-    }
-
-    /// Excludes voters from releases without group support, which would accept group entries and then discard them.
-    fn choose_version(&mut self) {
-        if self.channels.len() > 1 || self.voter.has_groups() {
-            self.peers.iter_mut().for_each(|peer| peer.channel.require_groups());
-        }
     }
 
     fn publish_status(&self) {

@@ -220,11 +220,6 @@ impl Voter {
         }
     }
 
-    /// Returns whether the log contains data for any group other than the first.
-    pub(crate) fn has_groups(&self) -> bool {
-        self.raft.store().has_groups()
-    }
-
     #[must_use]
     pub fn raft_status(&self) -> RaftStatus {
         let raft = &self.raft.raft;

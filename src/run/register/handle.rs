@@ -63,7 +63,7 @@ fn problem(peer: PeerState, voter: &quorum::thread::Status) -> Option<&'static s
         PeerState::Joining if !voter.raft_status.is_member => "this node does not vote yet",
         PeerState::Joining => "it votes once a majority of the voters has admitted it",
         PeerState::Foreign => {
-            "it belongs to another register; this resolves itself once all voters are running and upgraded"
+            "it belongs to another register; this resolves itself once all voters are running"
         }
     })
 }
