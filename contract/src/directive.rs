@@ -241,6 +241,8 @@ pub struct Report {
     /// Whether the entire received log has been applied.
     pub log_applied: bool,
     pub transfer: Transfer,
+    /// On a primary, the bytes of the current state transfer that the peer has confirmed.
+    pub transferred_bytes: u64,
     /// Whether the worker has stopped stepping, the whole log is confirmed, and all packets have been sent.
     pub quiesced: bool,
     /// On a primary, the removal plan (see [`Majority::removal`]) for which a majority of the remaining nodes holds the

@@ -139,6 +139,13 @@ impl MemberStatus {
         }
     }
 
+    /// Returns whether a switchover by snapshot from this node is making progress. No timeout may then stop the node,
+    /// because it has the only complete copy of the connections.
+    #[must_use]
+    pub fn is_transferring(&self) -> bool {
+        self.switchover.as_ref().is_some_and(|last| last.progressing)
+    }
+
     /// Returns whether the connections would survive the loss of the primary, given the faults detected so far.
     #[must_use]
     pub fn is_protected(&self) -> bool {
@@ -252,6 +259,12 @@ pub struct SwitchoverStatus {
     pub peer_serves_us: Option<u64>,
     /// Why the switchover failed, in which case this node keeps serving.
     pub failed: Option<String>,
+    /// The bytes of the snapshots that the successor has confirmed.
+    #[serde(default)]
+    pub transferred_bytes: u64,
+    /// Whether the successor has recently confirmed more of the snapshots, and does not serve yet.
+    #[serde(default)]
+    pub progressing: bool,
 }
 
 impl SwitchoverStatus {
@@ -271,6 +284,8 @@ impl SwitchoverStatus {
             epoch: None,
             peer_serves_us: None,
             failed: None,
+            transferred_bytes: 0,
+            progressing: false,
         }
     }
 

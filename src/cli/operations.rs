@@ -26,7 +26,8 @@ pub struct WaitArgs {
 ///
 /// Run this command on the primary. The peer becomes primary and this node becomes its backup. Both stay in sync, and
 /// clients are unaffected. A peer with a different log version receives the state as snapshots, which takes longer.
-/// With --wait, the command also waits for a peer's ongoing state transfer.
+/// With --wait, the command also waits for a peer's ongoing state transfer. It does not time out while the snapshots are
+/// being copied.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -75,7 +76,8 @@ pub struct PromoteArgs {
 ///
 /// A primary performs a switchover first. The node then leaves the in-sync set until `holdfast undrain` or a restart,
 /// and the other node runs without a backup. With --wait, the command also waits for a peer that is receiving a
-/// state transfer, or that has stopped so recently that it is probably restarting.
+/// state transfer, or that has stopped so recently that it is probably restarting. It does not time out while a
+/// switchover is copying snapshots.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:

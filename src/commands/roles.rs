@@ -139,9 +139,9 @@ pub fn drain(args: &DrainArgs) -> anyhow::Result<ExitCode> {
             _ => "the node is leaving the pair; use `holdfast status` to follow its progress",
         });
     };
-    let (deadline, mut has_begun) = (Instant::now() + timeout, false);
+    let mut has_begun = false;
     let Err(error) = leave(&client, timeout, &mut has_begun) else {
-        await_notice(&client, deadline);
+        await_notice(&client);
         return print_result(if has_begun {
             "drained: the node can be stopped"
         } else {
@@ -174,6 +174,7 @@ fn leave(client: &AdminClient, timeout: Duration, has_begun: &mut bool) -> anyho
         let status = client.status().map_err(|error| status::failure(&error))?;
         let member = &status.member;
         let waited = started.elapsed();
+        let is_late = waited >= timeout && !status.is_transferring();
         if member.state.holds_service()
             && status.register.iter().any(|register| register.lost_majority().is_some())
         {
@@ -184,12 +185,12 @@ fn leave(client: &AdminClient, timeout: Duration, has_begun: &mut bool) -> anyho
 
         match outcome {
             Ok(_) if member.drained && member.state == NodeState::Spare => return Ok(()),
-            Ok(_) if waited >= timeout => return Err(drain_timeout(member, timeout)),
+            Ok(_) if is_late => return Err(drain_timeout(member, timeout)),
             Ok(_) => thread::sleep(POLL_INTERVAL),
             Err(refusal) => {
                 let is_temporary =
                     |code| patience.should_retry(waited.as_micros() as u64, code, status.members());
-                if waited >= timeout || !code_of(&refusal).is_some_and(is_temporary) {
+                if is_late || !code_of(&refusal).is_some_and(is_temporary) {
                     return Err(refusal);
                 }
 
@@ -227,7 +228,7 @@ fn drain_timeout(member: &MemberStatus, timeout: Duration) -> anyhow::Error {
 
 /// Gives the peers time to learn that this node has left. In a pair, only its heartbeats make the successor serve the
 /// snapshots that it has received. They also mark its exit as planned.
-fn await_notice(client: &AdminClient, deadline: Instant) {
+fn await_notice(client: &AdminClient) {
     let Ok(before) = client.status() else { return };
     let done = |status: &Status| {
         before
@@ -236,9 +237,8 @@ fn await_notice(client: &AdminClient, deadline: Instant) {
             .all(|(before, now)| is_noticed(before, now))
             .then_some(())
     };
-    let timeout = deadline.saturating_duration_since(Instant::now()).min(NOTICE_TIMEOUT);
     // The node holds no state anymore, so it can be stopped even if no peer serves.
-    let _timed_out = wait_until(client, timeout, "a peer to serve", done);
+    let _timed_out = wait_until(client, NOTICE_TIMEOUT, "a peer to serve", done);
 }
 
 fn is_noticed(before: &MemberStatus, now: &MemberStatus) -> bool {
@@ -321,7 +321,7 @@ fn wait_until<T>(
         if let Some(found) = done(&status) {
             return Ok(found);
         }
-        if Instant::now() > deadline {
+        if Instant::now() > deadline && !status.is_transferring() {
             bail!("timed out after {:.0} s waiting for {goal}", timeout.as_secs_f64());
         }
         thread::sleep(POLL_INTERVAL);

@@ -26,7 +26,7 @@ use super::process::Interrupter;
 const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Status polling interval once the node is ready, unless the watchdog requires a shorter one.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// The additional startup time requested by each timeout extension.
+/// The additional time to start or stop that is requested by each timeout extension.
 const EXTENSION: Duration = Duration::from_secs(60);
 /// How long a node may wait for a state transfer, in addition to the lone start delay, before it gives up. The
 /// primary's first transfer attempts are at most this far apart.
@@ -172,6 +172,10 @@ fn report(
         }
 
         if is_ready {
+            // The supervisor may be stopping the node. This also extends the watchdog, so it precedes the keepalive.
+            if status.as_ref().is_some_and(Status::is_transferring) {
+                notify(&[NotifyState::ExtendTimeoutUsec(EXTENSION.as_micros() as u32)]);
+            }
             // Withhold the keepalive if the poll loops have stalled, so that the supervisor kills the node.
             if keepalive.is_some() && status.is_some() {
                 notify(&[NotifyState::Watchdog]);
@@ -441,6 +445,22 @@ pub mod tests {
         let mut start = Startup::new(Instant::now(), Duration::from_secs(60), false, false);
         report(&mut start, Some(Duration::ZERO), &stopped, poll, notify, || false);
         reported.into_inner()
+    }
+
+    #[test]
+    fn stop_timeout_is_extended_only_while_a_state_transfer_makes_progress() {
+        let primary = |progressing: bool| {
+            let switchover = json!({
+                "attempt": 1, "to": "b", "by": "snapshot", "began_us": 0, "progressing": progressing,
+            });
+            let switchover = serde_json::from_value(switchover).unwrap();
+            Some(MemberStatus { switchover, ..member("primary", None) })
+        };
+        let statuses = [false, true, false, false].map(primary);
+        assert_eq!(
+            reported(statuses.into())[1..],
+            ["READY=1", "EXTEND_TIMEOUT_USEC=60000000", "WATCHDOG=1", "WATCHDOG=1"]
+        );
     }
 
     #[test]

@@ -103,6 +103,11 @@ impl Status {
         self.members().any(|member| member.state.holds_service())
     }
 
+    /// Returns whether any group [is transferring](MemberStatus::is_transferring) its state to a successor.
+    pub fn is_transferring(&self) -> bool {
+        self.members().any(MemberStatus::is_transferring)
+    }
+
     /// Returns the node's membership status in each group, including when there is only one group.
     pub fn members(&self) -> impl Iterator<Item = &MemberStatus> {
         let single = self.groups.is_empty().then_some(&self.member);

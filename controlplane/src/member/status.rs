@@ -72,7 +72,7 @@ impl<R: Register> Member<R> {
                 .collect(),
             keys: self.peers.identity().keys.ids().map(|key| key.to_string()).collect(),
             takeover: self.takeover.timeline().filter(|_| matches!(self.phase, Phase::Primary(_))),
-            switchover: self.switchovers.last.clone(),
+            switchover: self.switchovers.status(now_us),
             drained: self.mandate.drained,
             restarting: false,
             configuration: None,

@@ -44,8 +44,9 @@ use super::{Activity, Member, Partner, Phase, Serving, Takeover};
 /// Maximum time for the successor to apply its log backlog, and again to confirm the rest. The log may wait behind the
 /// clients' data or need many retransmissions, but then the clients wait as long without a switchover.
 const STAGE_TIMEOUT_US: u64 = 1_000_000;
-/// Maximum pause in a switchover by snapshot, which is the longest that clients tolerate.
-const SNAPSHOT_TIMEOUT_US: u64 = 10_000_000;
+/// Maximum time without progress in a switchover by snapshot. The total time is unlimited, because a node that gives up
+/// is usually stopped next, which is worse for its clients than any pause.
+const STALL_TIMEOUT_US: u64 = 10_000_000;
 /// How long the old primary forwards segments that the network still delivers to it.
 const FORWARDING_US: u64 = 1_000_000;
 const MISFIT: &str = "the connections do not fit the new configuration";
@@ -113,6 +114,30 @@ pub(super) struct Switchovers {
     pub failed_conversion: Option<(u64, &'static str)>,
     /// The time and epoch of the last completed switchover away from this node.
     last_completed: Option<(u64, Epoch)>,
+    /// When the successor of the last switchover last confirmed more of the snapshots.
+    progress_us: Option<u64>,
+}
+
+impl Switchovers {
+    /// Returns the status of the last switchover.
+    pub fn status(&self, now_us: u64) -> Option<SwitchoverStatus> {
+        let last = self.last.clone()?;
+        let has_ended = last.failed.is_some() || last.peer_serves_us.is_some();
+        Some(SwitchoverStatus { progressing: !has_ended && self.has_progressed(now_us), ..last })
+    }
+
+    fn note_progress(&mut self, now_us: u64, report: &Report) {
+        if let Some(last) = &mut self.last
+            && last.transferred_bytes != report.transferred_bytes
+        {
+            last.transferred_bytes = report.transferred_bytes;
+            self.progress_us = Some(now_us);
+        }
+    }
+
+    fn has_progressed(&self, now_us: u64) -> bool {
+        self.progress_us.is_some_and(|at_us| now_us.saturating_sub(at_us) <= STALL_TIMEOUT_US)
+    }
 }
 
 impl<R: Register> Member<R> {
@@ -172,6 +197,7 @@ impl<R: Register> Member<R> {
         by: SwitchoverBy,
     ) -> u32 {
         self.switchovers.attempts += 1;
+        self.switchovers.progress_us = None;
         let (attempt, to) = (self.switchovers.attempts, partner.id.name);
         self.switchovers.last = Some(SwitchoverStatus::new(attempt, to, by, now_us));
         self.events.push(now_us, Event::SwitchoverBegan { to, by });
@@ -432,7 +458,7 @@ impl<R: Register> Member<R> {
         true
     }
 
-    /// Aborts a switchover by snapshot if the state transfer has failed or timed out.
+    /// Aborts a switchover by snapshot if the state transfer has failed or stalled.
     fn abort_if_snapshot_failed(
         &mut self,
         now_us: u64,
@@ -440,7 +466,10 @@ impl<R: Register> Member<R> {
         report: &Report,
     ) -> bool {
         let ActiveSwitchover { partner, since_us, converts_to, .. } = switchover;
-        let elapsed_us = now_us.saturating_sub(since_us);
+        self.switchovers.note_progress(now_us, report);
+        let is_stalled = now_us.saturating_sub(since_us) > STALL_TIMEOUT_US
+            && !self.switchovers.has_progressed(now_us);
+
         let converts = converts_to.is_some();
         let beat = self.peers[partner.index].heartbeat();
         let is_refused = beat.is_some_and(|beat| beat.state == NodeState::Withdrawn);
@@ -449,8 +478,8 @@ impl<R: Register> Member<R> {
             None if converts && is_refused => (MISFIT, true),
             Some(AbortReason::LogFull) if converts => (MISFIT, true),
             Some(reason) => (reason.description(), false),
-            None if elapsed_us <= SNAPSHOT_TIMEOUT_US => return false,
-            None => ("the state transfer timed out", true),
+            None if is_stalled => ("the state transfer stalled", true),
+            None => return false,
         };
         self.note_failure(now_us, partner.id, reason);
 

@@ -116,6 +116,7 @@ pub(crate) struct WorkerReport {
     pub transfer_complete: bool,
     pub settled: bool,
     pub transfer_failed: bool,
+    pub transferred_bytes: u64,
     /// ID of the quiesce command that the worker has completed, or 0 if there is none.
     pub quiesce_id: u32,
     /// ID of the backup removal plan that is safe to execute, or 0 if there is none.
@@ -133,6 +134,7 @@ impl WorkerReport {
         self.has_role |= other.has_role;
         self.refused_log |= other.refused_log;
         self.transfer_failed |= other.transfer_failed;
+        self.transferred_bytes += other.transferred_bytes;
         self.mismatch = self.mismatch.or(other.mismatch);
         self.shards_held = self.shards_held.saturating_add(other.shards_held);
         self.first_packet_us = earliest(self.first_packet_us, other.first_packet_us);

@@ -213,6 +213,50 @@ fn different_log_version_switches_over_by_snapshot() {
     assert_eq!(pair.role(0), Role::Spare, "a cannot follow the newer log");
 }
 
+/// Starts a switchover by snapshot, and lets the successor confirm one more byte every nine seconds for 36 s.
+fn transferring_slowly() -> World {
+    let mut pair = upgraded(1);
+    pair.command(0, &SWITCHOVER).unwrap();
+    pair.run_ms(20);
+    assert!(!pair.status(0).is_transferring(), "b has confirmed nothing yet");
+
+    for _ in 0..4 {
+        pair.reports[0].transferred_bytes += 1;
+        pair.run_ms(9_000);
+        assert_eq!((pair.directive(0).quiesce, pair.role(1)), (1, Role::Joining));
+        assert!(pair.status(0).is_transferring());
+    }
+    pair
+}
+
+#[test]
+fn state_transfer_that_makes_progress_does_not_time_out() {
+    let mut pair = transferring_slowly();
+    pair.reports[0].quiesced = true;
+    pair.reports.iter_mut().for_each(|report| report.transfer = Transfer::Complete);
+    pair.run_ms(20);
+
+    assert_eq!(pair.roles(), (Role::Spare, OPEN));
+    assert!(!pair.status(0).is_transferring());
+}
+
+#[test]
+fn stalled_state_transfer_ends_and_the_primary_resumes() {
+    let mut never_started = upgraded(1);
+    never_started.command(0, &SWITCHOVER).unwrap();
+    never_started.run_ms(9_000);
+
+    for mut pair in [never_started, transferring_slowly()] {
+        assert_eq!(pair.directive(0).quiesce, 1);
+        pair.run_ms(1_100);
+        assert_eq!((pair.directive(0).quiesce, pair.roles()), (0, (OPEN, Role::Spare)));
+
+        let status = pair.status(0);
+        assert!(!status.is_transferring());
+        assert_eq!(status.switchover.unwrap().failed.unwrap(), "the state transfer stalled");
+    }
+}
+
 #[test]
 fn restored_successor_keeps_state_while_primary_is_silent() {
     let mut pair = upgraded(1);

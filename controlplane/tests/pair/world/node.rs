@@ -67,6 +67,7 @@ impl Node {
             remembers: false,
             has_writers: false,
             forwards: false,
+            transferred_bytes: 0,
             unconfirmed_since_us: [self.unconfirmed_since_us, None, None],
             session_open: self.directive.logs[0].is_some(),
             digest_mismatch: self.diverged.then_some(Mismatch {

@@ -86,6 +86,7 @@ impl MainWorker {
             log_rejected: report.refused_log,
             log_applied: report.log_applied,
             transfer: transfer(replica.directive.role, &report, shards),
+            transferred_bytes: report.transferred_bytes,
             quiesced: quiesced && was_quiesced,
             removal_ready: report.removal_ready,
             exchanged: report.exchanged,

@@ -56,6 +56,7 @@ impl<N: Nic> Replica<N> {
             removal_ready: if may_remove { majority.removal } else { 0 },
             exchanged: if frozen { log.exchanged() } else { [None; MAX_PEERS] },
             transfer_failed: log.transfer.as_ref().is_some_and(StateTransfer::has_failed),
+            transferred_bytes: joiner.map_or(0, |(_, channel)| channel.session.confirmed_bytes()),
             refused_log,
             log_applied: log.is_applied(),
             mismatch: match self.fault {
