@@ -6,7 +6,6 @@ use thiserror::Error;
 
 /// The shortest [`MemberConfig::holder_timeout_us`]. It spans several of a primary's announcements.
 pub const MIN_HOLDER_TIMEOUT_US: u64 = 3_000_000;
-pub const DEFAULT_HOLDER_TIMEOUT_US: u64 = 60_000_000;
 
 /// Settings for heartbeats, failure detection and role changes. All times are in microseconds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -157,11 +157,8 @@ pub struct ReloadArgs {
     #[command(flatten)]
     pub wait: WaitArgs,
     /// List the changed keys and their effect on connections, without changing anything
-    #[arg(long, conflicts_with_all = ["wait", "follow", "force"])]
+    #[arg(long, conflicts_with_all = ["wait", "force"])]
     pub dry_run: bool,
-    /// Deprecated: a reload always waits for a change that all nodes have loaded
-    #[arg(long, conflicts_with = "wait")]
-    pub follow: bool,
     /// Treat the file as the newest edit, and do not wait for nodes that are down
     #[arg(long)]
     pub force: bool,

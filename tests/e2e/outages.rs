@@ -8,10 +8,10 @@ use harness::{Backend, Fault, Lab, Node, Service, VIP, peer_of, wait_for};
 
 const FORWARDED: u16 = 1000;
 const RELAYED: u16 = 1001;
-/// Well below the default holder timeout.
+/// Well below the 60 s that a node waits if a pool has a single writer.
 const DEADLINE_S: u64 = 30;
 
-/// A pair in host mode, usually with a witness, and with the holder timeout that `holdfast init` writes.
+/// A pair in host mode, usually with a witness.
 struct Site {
     _backends: [Backend; 2],
     lab: Lab,
@@ -26,8 +26,7 @@ impl Site {
 
     fn start_with(options: &[&str]) -> Site {
         let lab = Lab::up_with(options)
-            .set("LAB_DETECTION_MS", "1000")
-            .set("LAB_EDIT", r"/^\[node]/a holder_timeout_s = 3");
+            .set("LAB_DETECTION_MS", "1000");
         let backends = [9000, 9010].map(|port| Backend::echo(&lab, "backend", port));
         let forwarded = Service::relay("forwarded", FORWARDED)
             .pool_keys("forward = true")

@@ -432,7 +432,7 @@ fn manual_takes_a_pair_to_three_routed_nodes() {
     let install = |node: &str| {
         // The last step leaves no majority, without which a routed primary stops after a short timeout.
         lab.sh(&format!(
-            "sed -i 's/^holder_timeout_s = [0-9]*/holder_timeout_s = 60/' {node}/*.toml"
+            r"sed -i -e '/^holder_timeout_s/d' -e '/^\[node]/a holder_timeout_s = 60' {node}/*.toml"
         ));
         lab.sh(&format!("{{ sed 's/\"register\"/\"{node}.register\"/' {node}/*.toml; [ {node} = w ] || printf '[admin]\\nsocket = \"%s\"' $LAB_DIR/{node}.sock; }} >$LAB_DIR/{node}.custom.toml"));
     };

@@ -289,7 +289,6 @@ fn tcp(section: &TcpSection, check: &mut Checker) -> TcpConfig {
     tcp
 }
 
-/// The default of `node.holder_timeout_s`.
 fn commit(section: &CommitSection, check: &mut Checker) -> Option<CommitSettings> {
     let defaults = worker_config::ConfirmLimits::default();
     let rules = [("all", Rule::Swmu), ("majority", Rule::Quorum), ("none", Rule::None)];

@@ -14,8 +14,6 @@ use super::schema::{NodeSection, PeerSection};
 use super::{Cluster, Host, Lan, LinkSettings, Node, Peer, Register};
 use crate::cluster::groups;
 
-const HOLDER_TIMEOUT_S: u32 = (controlplane::config::DEFAULT_HOLDER_TIMEOUT_US / 1_000_000) as u32;
-
 pub fn read(
     section: &NodeSection,
     host: Option<Host>,
@@ -27,7 +25,7 @@ pub fn read(
 
     let lone_start_ms = check.range("node.lone_start_ms", section.lone_start_ms, 100, 3_600_000);
     let shortest_s = (controlplane::config::MIN_HOLDER_TIMEOUT_US / 1_000_000) as u32;
-    let holder_timeout_s = match section.holder_timeout_s.unwrap_or(HOLDER_TIMEOUT_S) {
+    let holder_timeout_s = match section.holder_timeout_s.unwrap_or(shortest_s) {
         // Zero means that the node waits without a limit.
         0 => None,
         seconds => Some(check.range("node.holder_timeout_s", seconds, shortest_s, 86_400)),

@@ -174,7 +174,7 @@ pub struct NodeSection {
     #[serde(default = "default::lone_start_ms")]
     pub lone_start_ms: u32,
     /// How long a node that is out of sync [waits for a missing primary](high-availability.md#when-the-survivor-is-out-of-sync),
-    /// 3 to 86400 s, or 0 for no limit. `holdfast init` writes 3. Default: 60.
+    /// 3 to 86400 s, or 0 for no limit. Default: 3.
     pub holder_timeout_s: Option<u32>,
     /// Rate limit for state transfer, shared equally by the groups, 1 to 1000000 Mbit/s. Default: 800.
     #[serde(default = "default::handover_mbit")]

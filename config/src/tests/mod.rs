@@ -78,6 +78,14 @@ fn defaults_come_from_the_profile() {
 }
 
 #[test]
+fn holder_timeout_is_3_seconds_by_default_and_can_be_unlimited() {
+    let timeout_us = |key: &str| with("cores = [0]", key).unwrap().member().holder_timeout_us;
+    assert_eq!(timeout_us(""), Some(3_000_000));
+    assert_eq!(timeout_us("holder_timeout_s = 60"), Some(60_000_000));
+    assert_eq!(timeout_us("holder_timeout_s = 0"), None);
+}
+
+#[test]
 fn unknown_key_reports_line_and_suggestion() {
     let message = error_with("vip =", "vipp =");
     assert_contains(

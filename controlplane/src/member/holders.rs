@@ -12,7 +12,6 @@
 use arrayvec::ArrayVec;
 use contract::{Epoch, Incarnation, Report};
 
-use crate::config::DEFAULT_HOLDER_TIMEOUT_US;
 use crate::events::{Event, EventQueue};
 use crate::identity::NodeId;
 use crate::message::Heartbeat;
@@ -22,8 +21,10 @@ use crate::register::MAX_IN_SYNC;
 
 use super::{Context, Phase};
 
-/// A timeout of this length exceeds the lease of every release. Any lower one is a *short* timeout.
+/// A timeout of this length exceeds the longest lease. Any lower one is a *short* timeout.
 pub(super) const LONG_TIMEOUT_US: u64 = 30_000_000;
+/// Replaces a short timeout if a pool has a single writer or a standby.
+const WRITERS_TIMEOUT_US: u64 = 60_000_000;
 /// A short timeout lasts for at least this many detection ceilings, so that a tolerated stall cannot cause it.
 const MIN_CEILINGS: u64 = 3;
 
@@ -235,10 +236,9 @@ fn applicable_timeout_us(context: &Context<'_>, report: &Report) -> Option<u64> 
         return Some(configured_us);
     }
 
-    // An older primary has a long lease. With writers, the holder may have chosen another one, or marked one as stale.
-    let mut beats = context.peers.iter().filter_map(Peer::heartbeat);
-    if report.has_writers || beats.any(|beat| beat.availability().is_none()) {
-        return Some(DEFAULT_HOLDER_TIMEOUT_US);
+    // The holder may have chosen another writer, or marked one as stale.
+    if report.has_writers {
+        return Some(WRITERS_TIMEOUT_US);
     }
     Some(configured_us.max(MIN_CEILINGS * context.config.detection_ceiling_us))
 }

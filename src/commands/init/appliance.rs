@@ -8,7 +8,7 @@ use host::Topology;
 
 use super::devices::{self, Device};
 use super::{
-    HOLDER_TIMEOUT, cluster_tables, is_reserved, register_table, shared_core_timeout_ms,
+    cluster_tables, is_reserved, register_table, shared_core_timeout_ms,
     source_for, vip,
 };
 use crate::cli::InitArgs;
@@ -61,7 +61,6 @@ pub(super) fn first_node(
 name = "a"
 profile = "{lan_name}"
 cores = {workers:?}
-{HOLDER_TIMEOUT}
 
 # Do not assign the node's addresses to a kernel interface.
 [node.lan]

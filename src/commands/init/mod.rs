@@ -28,9 +28,6 @@ use crate::{
 };
 
 const VOTER_PORT: u16 = 7500;
-const HOLDER_TIMEOUT: &str = "\
-# If this node is out of sync when the primary fails, it serves after this time, without the relayed connections.
-holder_timeout_s = 3";
 /// With this timeout, a takeover ends before Linux retransmits for the second time. A pair without
 /// a witness keeps the longer default, because a false takeover could give it two primaries.
 const TIMEOUT_WITH_WITNESS_MS: u32 = 300;
@@ -252,7 +249,6 @@ fn host_file(
 [node]
 name = "a"
 address = "{own}"
-{HOLDER_TIMEOUT}
 
 [peer]
 name = "b"

@@ -73,7 +73,7 @@ impl Metrics {
         let _written = writeln!(samples, "{name}{suffix}{braced} {value}");
     }
 
-    /// Adds a metric for each gauge, a deprecated alias under its old counter name, and the remaining counters.
+    /// Adds a metric for each gauge and counter. The status repeats the gauges among the counters.
     fn gauges_and_counters(
         &mut self,
         prefix: &str,
@@ -82,11 +82,7 @@ impl Metrics {
         counters: &Counters,
     ) {
         for (name, &value) in gauges {
-            let help = describe(prefix, name);
-            let name = format!("{prefix}_{name}");
-            self.gauge(&name, help, labels, value as f64);
-            let help = format!("Deprecated: use holdfast_{name}.");
-            self.gauge(&format!("{name}_total"), &help, labels, value as f64);
+            self.gauge(&format!("{prefix}_{name}"), describe(prefix, name), labels, value as f64);
         }
         let counters = counters.iter().filter(|(name, _)| !gauges.contains_key(*name));
         self.counters(prefix, labels, counters);
@@ -573,13 +569,10 @@ mod tests {
             "holdfast_worker_loops_total{worker=\"0\"} 7",
             "# TYPE holdfast_worker_neighbours gauge",
             "holdfast_worker_neighbours{worker=\"0\"} 7",
-            // The previous release used this name.
-            "# HELP holdfast_worker_neighbours_total Deprecated: use holdfast_worker_neighbours.",
-            "# TYPE holdfast_worker_neighbours_total gauge",
-            "holdfast_worker_neighbours_total{worker=\"0\"} 7",
         ] {
             assert!(text.lines().any(|found| found == line), "{line} is missing from:\n{text}");
         }
+        assert!(!text.contains("holdfast_worker_neighbours_total"), "a gauge is not a counter");
         let mut types: Vec<_> = text.lines().filter(|line| line.starts_with("# TYPE")).collect();
         let all = types.len();
         types.dedup();

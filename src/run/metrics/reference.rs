@@ -69,7 +69,7 @@ fn every_metric_has_its_own_description() {
         let mut words = help.trim_end_matches('.').split(' ');
         let is_template = words.any(|word| {
             ["counter", "gauge", "histogram"].contains(&word.to_lowercase().as_str())
-                || (word.contains('_') && name.contains(word) && !help.starts_with("Deprecated"))
+                || (word.contains('_') && name.contains(word))
         });
         assert!(!is_template, "{name} has a generic description: {help:?}");
         let other = seen.insert((labels, help), name.clone());

@@ -189,17 +189,6 @@ fn writers_keep_the_long_timeout() {
 }
 
 #[test]
-fn primary_of_an_older_release_keeps_the_long_timeout() {
-    let mut world = unstarted(RegisterType::External).start_all();
-    world.member_mut(A).members[0].peers_mut().omit_fields();
-    let mut world = world.form();
-    world.cut = [LINKS; 3];
-    world.run_ms(200);
-    world.members[A] = None;
-    assert_starts_after(&mut world, B, 60_000);
-}
-
-#[test]
 fn primary_renews_in_time_for_its_peers_shorter_timeout() {
     let mut world = unstarted(RegisterType::External);
     world.start(B, 2);

@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use super::site::Site;
 
-/// The holder timeout that `holdfast init` writes, the detection of the failure, and the probes of the VIP.
+/// The default holder timeout, the detection of the failure, and the probes of the VIP.
 const SURVIVOR_S: f64 = 6.0;
 
 #[derive(Clone, Copy, Serialize, ValueEnum)]
