@@ -14,7 +14,6 @@ mod error;
 mod hints;
 pub mod local;
 mod node;
-mod older;
 mod parts;
 mod pools;
 mod register;
@@ -81,8 +80,6 @@ pub struct NodeConfig {
     /// The shared keys at the time the configuration was loaded.
     pub keys: KeyRing,
     pub key_source: KeySource,
-    /// The values that older releases use for settings that the file omits.
-    pub older_defaults: older::Defaults,
     /// Problems that break part of the configuration but do not prevent the node from starting.
     pub nonfatal: Vec<Problem>,
     pub source: Source,

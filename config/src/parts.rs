@@ -3,7 +3,7 @@
 use std::{net::IpAddr, sync::Arc};
 
 use contract::Incarnation;
-use controlplane::{Identity, LegacyManifests, LogFormat, Manifest, MemberConfig, NodeName, Offer};
+use controlplane::{Identity, Manifest, MemberConfig, NodeName, Offer};
 use engine::{
     buffer::BLOCK_BYTES,
     content::Content,
@@ -17,7 +17,7 @@ use serde::Serialize;
 
 use super::register::Common;
 use super::{
-    Cidr, Cluster, CommitSettings, Encryption, IngressSettings, NodeConfig, Rule, older, versions,
+    Cidr, Cluster, CommitSettings, Encryption, IngressSettings, NodeConfig, Rule, versions,
 };
 use crate::cluster::limits;
 
@@ -102,10 +102,7 @@ impl NodeConfig {
             fixed_buffers.extend(service.fixes_send_buffer.then(|| key("send")));
             fixed_buffers.extend(service.fixes_recv_buffer.then(|| key("recv")));
         }
-        self.manifest_with(fixed_buffers)
-    }
 
-    fn manifest_with(&self, fixed_buffers: Vec<String>) -> Manifest {
         let compared =
             Compared { cluster: &self.cluster, register: self.register.common(), fixed_buffers };
         Manifest::from_settings(&compared).expect("the configuration serializes with string keys")
@@ -126,7 +123,6 @@ impl NodeConfig {
     /// Returns this configuration as an operator's offer that the log can carry.
     pub fn offer(&self, content: &Content) -> Offer {
         Offer {
-            older: self.older(content),
             source: Some(self.shared_source()),
             ..Offer::new(self.manifest(), content_manifest(content))
         }
@@ -202,23 +198,7 @@ impl NodeConfig {
             link_version: versions.link,
             snapshot_version: versions.snapshot,
             workers: u16::try_from(self.node.cores.len()).unwrap_or(u16::MAX),
-            older: self.older(content),
         })
-    }
-
-    /// Returns the manifests in the form that older releases compare.
-    pub fn older(&self, content: &Content) -> Vec<LegacyManifests> {
-        let manifest = self.manifest_with(Vec::new());
-        let manifests = |log: LogFormat| LegacyManifests {
-            log,
-            config: manifest.with_values(self.older_defaults.at(log.version)),
-            content: match log.version {
-                3 => manifest_of(content.older_manifest()),
-                _ => content_manifest(content),
-            },
-        };
-        let formats = older::LOG_VERSIONS.map(LogFormat::last_of);
-        formats.into_iter().chain([older::LAST_WITH_FIXED_BUFFERS]).map(manifests).collect()
     }
 
     /// Returns how the log is protected on the link.
@@ -292,9 +272,5 @@ pub(super) fn on_network(address: &Cidr, gateway: Option<IpAddr>) -> AddressConf
 
 /// Returns the manifest of served files, which nodes compare.
 pub fn content_manifest(content: &Content) -> Manifest {
-    manifest_of(content.manifest())
-}
-
-fn manifest_of(lines: impl Iterator<Item = String>) -> Manifest {
-    Manifest::new(lines.map(|line| line + "\n").collect::<String>())
+    Manifest::new(content.manifest().map(|line| line + "\n").collect::<String>())
 }

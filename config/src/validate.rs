@@ -14,7 +14,7 @@ use super::error::Problem;
 use super::schema::{LogSection, NodeFile};
 use super::{
     Cluster, Host, KeySource, Log, LogFormat, Node, NodeConfig, Peer, Profiles, Register, cluster,
-    conflicts, node, older, register,
+    conflicts, node, register,
 };
 use crate::cluster::groups;
 use crate::node::{host, networks, ports};
@@ -76,7 +76,6 @@ pub fn validate(
         profiles,
         keys,
         key_source,
-        older_defaults: older::Defaults::of(&file.cluster),
         nonfatal: Vec::new(),
         source: super::Source::default(),
         has_default_vmac: file.cluster.vmac.is_none(),

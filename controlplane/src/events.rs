@@ -9,6 +9,7 @@ use contract::{Epoch, Incarnation, KeyId, Link, Mismatch, Path};
 
 use crate::fitness::Test;
 use crate::identity::{NodeId, NodeName};
+use crate::message::MessageError;
 use crate::status::SwitchoverBy;
 use crate::timeline::Timeline;
 use SpareReason::{Drained, HandedOver, Refused, Removed};
@@ -122,6 +123,9 @@ pub enum Event {
     Refused { what: Difference, diff: String },
     /// A peer runs a release with another log version. The nodes can switch over, but cannot be in sync.
     OtherRelease { peer: NodeName, ours: u16, theirs: u16 },
+    /// A peer runs a release before 0.7.0. This node ignores it, and does not start serving while it runs. Action:
+    /// Upgrade all nodes to 0.7.0 first, or stop all nodes and then start them with this release.
+    OutdatedPeer { peer: NodeName },
     /// The reloaded services, pools and limits took effect.
     Reloaded,
     /// A configuration change was abandoned, and the previous configuration remains in effect. Action: Fix the logged
@@ -313,6 +317,7 @@ table! {
     OtherRelease { peer, ours, theirs } => "other_release", Info,
         "{peer} runs another release (log version {theirs}, local {ours}): the nodes can switch over, but are not in \
          sync until both run the same release; continue to restart one node at a time";
+    OutdatedPeer { peer } => "outdated_peer", Error, "{}", MessageError::Outdated(*peer);
     Reloaded => "reloaded", Info,
         "applied the reloaded services, pools and limits";
     ReloadFailed { reason } => "reload_failed", Error,

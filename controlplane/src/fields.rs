@@ -1,7 +1,7 @@
 //! The tagged fields of a heartbeat, which can be extended without a new message version.
 //!
 //! Each field is a tag (u8), a length (u16) and a value. A reader skips unknown tags and any bytes at the end of a value,
-//! and uses the default for a missing field or an unknown variant.
+//! and uses the default for an unknown variant or a missing field. Only `REVISION` and `AVAILABILITY` are mandatory.
 
 use contract::{Epoch, Outcomes};
 use serde::{Deserialize, Serialize};
@@ -15,7 +15,7 @@ use crate::register::{MAX_IN_SYNC, View};
 const VERSION: u8 = 1;
 const FILE: u8 = 2;
 const RESTART: u8 = 3;
-const LOG_REVISION: u8 = 4;
+const REVISION: u8 = 4;
 const FITNESS: u8 = 5;
 const ROUTING: u8 = 6;
 const RELAYS: u8 = 7;
@@ -24,7 +24,15 @@ const PATHS: u8 = 12;
 const AVAILABILITY: u8 = 13;
 
 /// Marks a heartbeat of release 0.7.0 or later. Given a lower value, a primary of 0.7.0 turns features off.
-pub const CURRENT_GENERATION: u8 = 3;
+const REQUIRED_REVISION: u8 = 3;
+
+/// Why the fields of a heartbeat cannot be used.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum FieldsError {
+    Truncated,
+    /// The sender runs a release before 0.7.0.
+    Outdated,
+}
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Fields {
@@ -35,8 +43,6 @@ pub struct Fields {
     /// The [number](crate::Offer::number) of the offer that the sender has abandoned.
     pub abandoned: Option<u64>,
     pub restart: RestartStage,
-    /// See [`CURRENT_GENERATION`].
-    pub log_revision: u8,
     pub fitness: Fitness,
     pub clients: Sample,
     /// Present in routed mode.
@@ -45,8 +51,7 @@ pub struct Fields {
     pub relays: bool,
     /// The view that the sender, which is a learner, is waiting for.
     pub proposal: Option<ProposedView>,
-    /// Absent before release 0.7.0.
-    pub availability: Option<Availability>,
+    pub availability: Availability,
 }
 
 /// What the peers need in order to continue without the sender, and the sender without them.
@@ -185,7 +190,7 @@ impl Fields {
             &[&[self.file as u8, self.reload_failed.into()], abandoned.as_slice().as_flattened()],
         );
         field(RESTART, &[&[self.restart as u8]]);
-        field(LOG_REVISION, &[&[self.log_revision]]);
+        field(REVISION, &[&[REQUIRED_REVISION]]);
 
         // Release 0.5.0 tests the services and clients with other addresses, so their places stay empty.
         let [services, backends, mtu, checks, register, networks] = self.fitness.outcomes;
@@ -210,10 +215,11 @@ impl Fields {
             let flags = [grants, forwards, announces, attracts, awaits_lease].map(u8::from);
             field(ROUTING, &[&flags, &[sessions.up, sessions.down]]);
         }
-        if let Some(own) = self.availability {
-            let flags = [own.is_blocked, own.is_promoted, own.is_deaf, own.misses_heartbeats];
-            field(AVAILABILITY, &[&flags.map(u8::from), &own.holder_timeout_ms.to_le_bytes()]);
-        }
+
+        let own = self.availability;
+        let flags = [own.is_blocked, own.is_promoted, own.is_deaf, own.misses_heartbeats];
+        field(AVAILABILITY, &[&flags.map(u8::from), &own.holder_timeout_ms.to_le_bytes()]);
+
         if self.relays {
             field(RELAYS, &[]);
         }
@@ -224,16 +230,21 @@ impl Fields {
         }
     }
 
-    /// Returns `None` if a field is truncated.
-    pub(crate) fn read(mut bytes: &[u8]) -> Option<Fields> {
+    pub(crate) fn read(bytes: &[u8]) -> Result<Fields, FieldsError> {
         let mut fields = Fields::default();
-        while !bytes.is_empty() {
-            let (&[tag, length @ ..], rest) = bytes.split_first_chunk::<3>()?;
-            let (value, rest) = rest.split_at_checked(u16::from_le_bytes(length).into())?;
-            fields.read_field(tag, value)?;
-            bytes = rest;
+        let mut has_revision = false;
+        let mut has_availability = false;
+
+        let mut reader = Reader(bytes);
+        while let Some(tag) = reader.u8() {
+            let value = reader.u16().and_then(|length| reader.take(length.into()));
+            let value = value.ok_or(FieldsError::Truncated)?;
+            fields.read_field(tag, value).ok_or(FieldsError::Truncated)?;
+            has_revision |= tag == REVISION && value.first() >= Some(&REQUIRED_REVISION);
+            has_availability |= tag == AVAILABILITY;
         }
-        Some(fields)
+
+        if has_revision && has_availability { Ok(fields) } else { Err(FieldsError::Outdated) }
     }
 
     /// Stores the value of one field. Returns `None` if it is truncated.
@@ -257,7 +268,6 @@ impl Fields {
                 let mut known = [Yielding, Queued, Restarting, Rejoining].into_iter();
                 self.restart = known.find(|known| *known as u8 == stage).unwrap_or_default();
             }
-            LOG_REVISION => self.log_revision = *value.first()?,
             FITNESS => read_fitness(value, &mut self.fitness)?,
             PATHS => {
                 let mut reader = Reader(value);
@@ -269,13 +279,13 @@ impl Fields {
             AVAILABILITY => {
                 let &[is_blocked, is_promoted, is_deaf, misses, timeout @ ..] =
                     value.first_chunk::<6>()?;
-                self.availability = Some(Availability {
+                self.availability = Availability {
                     is_blocked: is_blocked != 0,
                     is_promoted: is_promoted != 0,
                     is_deaf: is_deaf != 0,
                     misses_heartbeats: misses != 0,
                     holder_timeout_ms: u16::from_le_bytes(timeout),
-                });
+                };
             }
             RELAYS => self.relays = true,
             PROPOSAL => self.proposal = Some(read_proposal(value)?),

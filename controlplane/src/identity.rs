@@ -121,35 +121,6 @@ pub struct Identity {
     pub snapshot_version: u16,
     /// Number of workers on this node, at least 1. Each worker has its own session channel.
     pub workers: u16,
-    /// The manifests to compare with peers that run older releases, oldest first. Without them, a changed default
-    /// would cause an upgrade to drop all connections.
-    pub older: Vec<LegacyManifests>,
-}
-
-/// A log version and its [revision](contract::LOG_REVISION), which together order the releases.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct LogFormat {
-    pub version: u16,
-    pub revision: u8,
-}
-
-impl LogFormat {
-    /// Returns the format that follows all others with this version.
-    #[must_use]
-    pub const fn last_of(version: u16) -> LogFormat {
-        LogFormat { version, revision: u8::MAX }
-    }
-}
-
-/// The configuration and content manifests as an older release generates them.
-#[derive(Debug, Clone)]
-pub struct LegacyManifests {
-    /// That release's log format. Earlier releases use the same manifests.
-    pub log: LogFormat,
-    /// See [`Identity::config`].
-    pub config: Manifest,
-    /// See [`Identity::content`].
-    pub content: Manifest,
 }
 
 impl Identity {
@@ -162,16 +133,6 @@ impl Identity {
     #[must_use]
     pub fn digests(&self) -> Digests {
         [*self.config.digest(), *self.content.digest()]
-    }
-
-    /// Returns the configuration and content manifests to compare with a peer that has the format `log`, if known.
-    #[must_use]
-    pub fn manifests_for(&self, log: Option<LogFormat>) -> [&Manifest; 2] {
-        let is_old = |older: &&LegacyManifests| log.is_some_and(|log| log <= older.log);
-        match self.older.iter().find(is_old) {
-            Some(older) => [&older.config, &older.content],
-            None => [&self.config, &self.content],
-        }
     }
 }
 
@@ -196,7 +157,6 @@ impl Identity {
             link_version: 1,
             snapshot_version: 1,
             workers: 1,
-            older: Vec::new(),
         }
     }
 }

@@ -31,7 +31,7 @@ pub mod timeline;
 
 pub use config::{ConfigError, MemberConfig};
 pub use events::{Event, Severity};
-pub use identity::{Identity, LegacyManifests, LogFormat, NameError, NodeId, NodeName};
+pub use identity::{Identity, NameError, NodeId, NodeName};
 pub use manifest::Manifest;
 pub use message::MessageError;
 pub use node::Node;

@@ -38,22 +38,6 @@ impl Manifest {
         Ok(Manifest::new(text))
     }
 
-    /// Returns a copy with the given values replaced. A line is identified by the key before its ` = `, and an
-    /// empty value removes it.
-    #[must_use]
-    pub fn with_values<'a>(&self, values: impl Iterator<Item = (&'a str, &'a str)>) -> Manifest {
-        let values: BTreeMap<&str, &str> = values.collect();
-        let lines = self.text.lines().filter_map(|line| {
-            let name = line.split(" = ").next().unwrap_or(line);
-            match values.get(name) {
-                None => Some(line.to_owned()),
-                Some(&"") => None,
-                Some(value) => Some(format!("{name} = {value}")),
-            }
-        });
-        Manifest::new(lines.map(|line| line + "\n").collect::<String>())
-    }
-
     #[must_use]
     pub fn digest(&self) -> &[u8; 32] {
         &self.digest
@@ -136,14 +120,6 @@ mod tests {
              service[echo].name = \"echo\"\nservice[echo].port = 7\n\
              shards = 4\nvip[0] = \"10.77.0.100/24\"\n"
         );
-    }
-
-    #[test]
-    fn with_values_replaces_values_by_key() {
-        let manifest = Manifest::new("a = 1\nb[x].c = \"y = z\"\nb = 3\n");
-        let other = manifest.with_values([("b", "4"), ("b[x].c", "null"), ("d", "5")].into_iter());
-        assert_eq!(other.text(), "a = 1\nb[x].c = null\nb = 4\n");
-        assert_eq!(manifest.with_values(std::iter::empty()), manifest);
     }
 
     #[test]

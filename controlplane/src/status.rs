@@ -49,7 +49,7 @@ pub struct MemberStatus {
     pub gate: Option<Gate>,
     /// Whether the node has suspended traffic because another node may have replaced it.
     pub silent: bool,
-    /// Why the node is silent, and what it still sends. Older nodes omit it.
+    /// Why the node is silent, and what it still sends.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub silence: Option<String>,
     /// Whether an operator has promoted the node, and the register has yet to confirm that.
@@ -103,9 +103,9 @@ pub struct MemberStatus {
     pub configuration: Option<String>,
     #[serde(default)]
     pub file: FileState,
-    /// The outcome of this node's file, as it was last loaded. Older nodes omit it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub outcome: Option<Outcome>,
+    /// The outcome of this node's file, as it was last loaded.
+    #[serde(default)]
+    pub outcome: Outcome,
     /// Why the last reload failed on this node, or why its change was abandoned.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reload_error: Option<String>,
@@ -123,22 +123,6 @@ pub struct MemberStatus {
 }
 
 impl MemberStatus {
-    /// Returns [`Self::outcome`], or an estimate for an older node.
-    #[must_use]
-    pub fn file_outcome(&self) -> Outcome {
-        if let Some(outcome) = &self.outcome {
-            return outcome.clone();
-        }
-        let Some(reload) = &self.reload else { return Outcome::InEffect };
-
-        let awaited = [&reload.waits_for[..], &reload.differs_from].concat();
-        match &reload.failure {
-            Some(failure) => Outcome::failed(failure),
-            None if awaited.is_empty() || self.restarting => Outcome::Applying,
-            None => Outcome::waiting_for(&awaited, self.file == FileState::Outdated),
-        }
-    }
-
     /// Returns whether a switchover by snapshot from this node is making progress. No timeout may then stop the node,
     /// because it has the only complete copy of the connections.
     #[must_use]

@@ -96,7 +96,6 @@ fn member() -> Node {
         link_version: 3,
         snapshot_version: 6,
         workers: 2,
-        older: Vec::new(),
     };
     let config = MemberConfig { lone_start_us: 600_000, ..MemberConfig::default() };
     let mut member = Node::of_pair(config, identity, 1_000_000)
@@ -232,13 +231,13 @@ fn heartbeat(action: &Action, now_us: u64) -> Heartbeat {
         echo_sent_us: now_us.saturating_sub(u64::from(action.epoch)),
         config_digest: digest(&"x = 1\n".repeat(300), !bit(6)),
         content_digest: digest("", true),
-        fields: Some(Fields {
+        fields: Fields {
             version: Version { generation: epoch, is_edit: bit(1) },
             restart: [RestartStage::None, RestartStage::Queued, RestartStage::Restarting]
                 [usize::from(action.view % 3)],
             log_revision: controlplane::fields::CURRENT_GENERATION,
             ..Fields::default()
-        }),
+        },
         view: View {
             epoch: Epoch(epoch),
             primary: (action.view & 0x80 == 0).then_some(nodes[usize::from(action.view >> 4 & 3)]),

@@ -22,8 +22,6 @@ use crate::{
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
-/// Delay after a failed switchover, which may have paused client traffic. An older node ends the drain in that case.
-const FAILURE_BACKOFF: Duration = Duration::from_secs(1);
 /// A drain that takes longer than this explains why.
 const QUIET_TIME: Duration = Duration::from_secs(10);
 /// Time allowed for the peers to learn that a node has left.
@@ -206,12 +204,6 @@ fn leave(client: &AdminClient, timeout: Duration, has_begun: &mut bool) -> anyho
                 thread::sleep(RETRY_INTERVAL);
             }
         }
-
-        // An older node ends the drain after a failed switchover, which may have paused client
-        // traffic and so must not be repeated at once.
-        if *has_begun && client.status().is_ok_and(|status| !status.member.drained) {
-            thread::sleep(FAILURE_BACKOFF);
-        }
     }
 }
 
@@ -369,23 +361,6 @@ mod tests {
             (now.counters.heartbeats_sent, now.peers[0].state) = (sent, Some(state.into()));
             assert_eq!(is_noticed(&before, &now), expected, "{sent}, {state}");
         }
-    }
-
-    #[test]
-    fn rejections_from_the_previous_release_are_recognized() {
-        let busy =
-            "a change of roles is under way; look at `holdfast status` and order again after it";
-        let not_in_sync = "b does not hold the state, so it cannot be given the service; order again when \
-                           `holdfast status` says `in sync`";
-        let unreachable = "b is not heard well on both link and service LAN, so it cannot be given the service; \
-                           check both paths";
-        let drained = "b is drained; run `holdfast undrain` there first";
-        let code = |reason: &str| ApiError::new(reason.into()).with_code().code.unwrap();
-        use ErrorCode::{Busy, PeerDrained, PeerNotInSync, PeerUnreachable};
-        assert_eq!(
-            [busy, not_in_sync, unreachable, drained].map(code),
-            [Busy, PeerNotInSync, PeerUnreachable, PeerDrained]
-        );
     }
 
     #[test]

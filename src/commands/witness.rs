@@ -1,7 +1,6 @@
 //! `holdfast witness`: runs a tie-breaking third voter, which holds no connections and does not need DPDK.
 
 use std::{
-    env,
     fs::File,
     io::{self, Read, Write},
     os::{fd::AsRawFd, unix::net::UnixStream},
@@ -14,8 +13,7 @@ use admin::AdminSocket;
 use anyhow::{Context, bail};
 use config::witness::{self, WitnessConfig};
 use quorum::thread::{Addresses, Prepared};
-use rustix::process::{Pid, Signal, kill_process};
-use tracing::{info, warn};
+use tracing::info;
 
 use crate::{
     cli::WitnessArgs,
@@ -123,14 +121,6 @@ pub fn reload(file: &Path) -> anyhow::Result<ExitCode> {
         Ok(serde_json::from_slice(&response)?)
     };
     let parts = request().map_err(|error| {
-        // An older release has no socket. systemd sets this variable for `ExecReload`.
-        if let Some(pid) = env::var("MAINPID")
-            .ok()
-            .and_then(|pid| Pid::from_raw(pid.parse().ok().filter(|pid| *pid > 0)?))
-            && let Err(error) = kill_process(pid, Signal::HUP)
-        {
-            warn!(%error, "cannot send SIGHUP to the witness");
-        }
         Failure::unreachable(format!(
             "cannot confirm the reload: no witness responds in {}: {error}; restart the witness",
             config.raft.directory.display()

@@ -290,8 +290,7 @@ fn load_tls(config: &NodeConfig, retired: &[String]) -> anyhow::Result<TlsServic
 fn reload(running: &NodeConfig) {
     match AdminClient::new(&running.admin_socket).reload(false) {
         Ok(report)
-            if !matches!(report.outcome, Some(Outcome::Blocked(_)))
-                && report.differs.is_empty() =>
+            if !matches!(report.outcome, Outcome::Blocked(_)) && report.differs.is_empty() =>
         {
             info!("{}", describe(&report).trim_end())
         }

@@ -10,9 +10,8 @@ use admin::RequestError;
 use config::{
     NodeConfig,
     changes::{self, Effect},
-    content_loader,
+    content_loader, content_manifest,
 };
-use contract::Incarnation;
 use controlplane::{Action, History, PeerConfig, Target};
 use crossbeam::channel::{Receiver, RecvTimeoutError};
 use engine::content::Content;
@@ -204,16 +203,12 @@ fn load_for_joining(
     Ok((next, content))
 }
 
-/// Checks that the peer has the same configuration and content, as its log version compares them.
+/// Checks that the peer has the same configuration and content.
 fn check_digests(config: &NodeConfig, content: &Content, peer: &PeerConfig) -> Result<(), String> {
-    let identity = config.identity(Incarnation(1), content).map_err(|error| error.to_string())?;
-    let [config_digest, content_digest] =
-        identity.manifests_for(Some(peer.log)).map(|manifest| *manifest.digest());
-
-    if config_digest != peer.digests[0] {
+    if *config.manifest().digest() != peer.digests[0] {
         return Err("the secret or the [register] table differs".into());
     }
-    if content_digest != peer.digests[1] {
+    if *content_manifest(content).digest() != peer.digests[1] {
         let roots = config.content_roots.iter().map(|root| root.folder.display().to_string());
         let roots = Vec::from_iter(roots).join(", ");
         return Err(format!("the files in {roots} differ from the peer's"));

@@ -306,7 +306,7 @@ fn status_line(member: &MemberStatus) -> String {
         _ if cannot_take_over(member) => {
             format!("{state}: cannot reach the register; check the voters and the firewall")
         }
-        _ if member.pair_in_sync => match member.file_outcome() {
+        _ if member.pair_in_sync => match &member.outcome {
             controlplane::Outcome::Waiting(reason) | controlplane::Outcome::Blocked(reason) => {
                 format!(
                     "{state}, in sync; the file is not in effect: {}",

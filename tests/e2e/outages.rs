@@ -25,8 +25,7 @@ impl Site {
     }
 
     fn start_with(options: &[&str]) -> Site {
-        let lab = Lab::up_with(options)
-            .set("LAB_DETECTION_MS", "1000");
+        let lab = Lab::up_with(options).set("LAB_DETECTION_MS", "1000");
         let backends = [9000, 9010].map(|port| Backend::echo(&lab, "backend", port));
         let forwarded = Service::relay("forwarded", FORWARDED)
             .pool_keys("forward = true")

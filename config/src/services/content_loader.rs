@@ -327,8 +327,6 @@ mod tests {
         assert!(finds(&without, "/.well-known/acme-challenge/x") && finds(&without, "/a/b"));
         let list = without.bytes(without.lookup("www", b"/a/").unwrap());
         assert!(!str::from_utf8(list).unwrap().contains("htaccess"));
-        // The manifest for the previous release must still include the hidden files.
-        assert!(without.older_manifest().eq(all.manifest()));
     }
 
     #[test]

@@ -17,7 +17,6 @@ mod typing;
 mod warnings;
 
 use contract::Incarnation;
-use controlplane::LogFormat;
 use engine::content::Content;
 use engine::settings::{AtLimit, CommitRule, Rate, ServiceLimits};
 use replication::Protection;
@@ -36,12 +35,6 @@ const HTTP: &str = "name = \"web\"\nkind = \"http\"\nport = 80\nroot = \"/\"\n";
 fn with_tables(tables: &str) -> Result<NodeConfig, ConfigError> {
     let head = "[[cluster.service]]\nname = \"echo\"";
     with(head, &format!("{tables}\n{head}"))
-}
-
-/// Returns the manifest that is compared with a peer that has this log version.
-fn manifest_for(config: &NodeConfig, log_version: u16) -> String {
-    let identity = config.identity(Incarnation(1), &Content::default()).unwrap();
-    identity.manifests_for(Some(LogFormat::last_of(log_version)))[0].text().to_owned()
 }
 
 fn is_reloadable(old: &NodeConfig, new: &NodeConfig) -> bool {
@@ -574,29 +567,13 @@ fn byte_order_mark_is_ignored() {
     assert_eq!(read(&format!("\u{feff}{GOOD}")).unwrap().node.name, "a");
 }
 
-/// `log-3.manifest` is the manifest that a release with log version 3 produced from the same file.
 #[test]
-fn manifest_for_older_nodes_uses_their_defaults() {
-    let config = with(STREAM, HTTP).unwrap();
-    assert_eq!(manifest_for(&config, 3), include_str!("log-3.manifest"));
-    assert_ne!(manifest_for(&config, 4), manifest_for(&config, 3));
-    // Explicit settings are the same in both manifests.
-    let given = with("vip =", "tcp = { msl_ms = 7 }\nvip =").unwrap();
-    assert_contains(&manifest_for(&given, 3), &["cluster.tcp.msl_us = 7000\n"]);
-}
-
-#[test]
-fn explicit_former_default_of_a_buffer_is_compared_only_with_releases_that_size_buffers() {
+fn explicit_buffer_size_differs_from_the_automatic_one() {
     let automatic = read(&crate::testing::in_host_mode()).unwrap();
     for key in ["send_buffer_kib = 256", "recv_buffer_kib = 1024"] {
         let pool = "[[cluster.pool]]";
         let text = crate::testing::in_host_mode().replace(pool, &format!("{key}\n{pool}"));
-        let identity = read(&text).unwrap().identity(Incarnation(1), &Content::default()).unwrap();
-
-        let compared =
-            |revision| identity.manifests_for(Some(LogFormat { version: 7, revision }))[0];
-        assert_eq!(*compared(1), automatic.manifest());
-        assert_ne!(*compared(2), automatic.manifest());
+        assert_ne!(read(&text).unwrap().manifest(), automatic.manifest(), "{key}");
     }
 }
 

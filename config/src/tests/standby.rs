@@ -3,9 +3,7 @@
 use engine::settings::StandbySettings;
 
 use super::relays::{backend_table, with_relay};
-use super::{
-    ConfigError, NodeConfig, THREE_VOTERS, assert_rejected, manifest_for, read, text_with_nodes,
-};
+use super::{ConfigError, NodeConfig, THREE_VOTERS, assert_rejected, read, text_with_nodes};
 
 fn with_backends(keys: &str, backends: &[(&str, &str)]) -> Result<NodeConfig, ConfigError> {
     let table = |(index, (address, keys)): (usize, &(&str, &str))| {
@@ -52,17 +50,6 @@ fn only_a_stateful_pool_with_the_active_release_rule_gets_a_warning() {
         assert_eq!(cluster.pools[0].standby().unwrap().waits_for_both, waits);
         assert_eq!(crate::pools::standby::warnings(&cluster.pools).count(), warnings);
     }
-}
-
-#[test]
-fn omitted_release_rule_equals_the_default_of_the_previous_release() {
-    let manifest = |keys: &str, log_version| {
-        manifest_for(&with_backends(&format!("standby = true\n{keys}"), TWO).unwrap(), log_version)
-    };
-    let (active, both) = ("standby_release = \"active\"", "standby_release = \"both\"");
-    assert_eq!(manifest("", 6), manifest(active, 7));
-    assert_eq!(manifest("", 7), manifest(both, 7));
-    assert_eq!(manifest(both, 6), manifest(both, 7));
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use engine::{settings::ProxyHeader, tls::Version};
 
-use super::{ConfigError, GOOD, NodeConfig, assert_contains, assert_rejected, manifest_for, read};
+use super::{ConfigError, GOOD, NodeConfig, assert_contains, assert_rejected, read};
 use crate::{changes::tls_obstacle, tests::is_reloadable};
 
 const FENCE: &str = "[register]\nfence = '/sbin/fence'";
@@ -65,17 +65,6 @@ fn settings_are_compared_between_nodes_but_files_are_not() {
     ] {
         assert_ne!(manifest(own), manifest(&format!("{own}\n{key}")), "{key}");
     }
-}
-
-#[test]
-fn older_nodes_are_compared_with_their_default_protocol() {
-    let manifest = |keys: &str, log_version| {
-        manifest_for(&with("", &format!("{HTTP}\n{keys}"), FENCE).unwrap(), log_version)
-    };
-    let (old, new) = ("tls_alpn = 'http/1.1'", "tls_alpn = ['http/1.1', 'http/1.0']");
-    assert_eq!(manifest("", 6), manifest(old, 6));
-    assert_ne!(manifest("", 6), manifest(new, 6));
-    assert_eq!(manifest("", 7), manifest(new, 7));
 }
 
 #[test]

@@ -288,9 +288,8 @@ impl AdminClient {
             return Ok(response);
         }
         let body = self.read_body(response).await?;
-        let error: ApiError = serde_json::from_slice(&body)
+        let ApiError { error: message, column, code, peer } = serde_json::from_slice(&body)
             .map_err(|_| self.protocol_error(format!("HTTP {status}")))?;
-        let ApiError { error: message, column, code, peer } = error.with_code();
         Err(AdminError::Refused { status: status.as_u16(), message, column, code, peer })
     }
 

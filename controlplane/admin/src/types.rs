@@ -691,9 +691,7 @@ pub struct EventRecord {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReloadReport {
-    /// Older nodes omit this field.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub outcome: Option<Outcome>,
+    pub outcome: Outcome,
     /// Whether the loaded configuration is in effect.
     pub holds: bool,
     /// A diff in which `- ` marks lines of the old configuration and `+ ` marks lines of the new one.
@@ -718,8 +716,7 @@ pub struct ReloadReport {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub applied: Vec<String>,
     /// The value that the status's `configuration` has once the change is in effect.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub configuration: Option<String>,
+    pub configuration: String,
     /// Whether the file is older than the configuration in effect, so that it waits for all nodes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub outdated: bool,
@@ -728,9 +725,7 @@ pub struct ReloadReport {
 /// What a reload would do.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReloadPreview {
-    /// Older nodes omit this field.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub outcome: Option<Outcome>,
+    pub outcome: Outcome,
     pub keys: Vec<KeyChange>,
     /// Why a reload would be refused.
     pub refusal: Option<String>,

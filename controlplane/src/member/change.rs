@@ -269,9 +269,7 @@ impl<R: Register> Member<R> {
         }
 
         self.dirty = true;
-        let proposes =
-            |beat: &Heartbeat| beat.fields.is_some_and(|fields| fields.proposal.is_some());
-        if self.peers.reachable(now_us).any(|(_, beat)| proposes(beat)) {
+        if self.peers.reachable(now_us).any(|(_, beat)| beat.fields.proposal.is_some()) {
             self.peers.expedite_heartbeat(now_us);
         }
     }

@@ -100,8 +100,9 @@ impl<R: Register> Member<R> {
     pub fn client_listings(&self, now_us: u64) -> Listings {
         let own = self.peers.identity().config.digest();
         let beats = self.peers.reachable(now_us).filter(|(_, beat)| beat.config_digest == *own);
-        let peers = beats.filter_map(|(_, beat)| {
-            Some(Listing { serves: beat.state == NodeState::Primary, sample: beat.fields?.clients })
+        let peers = beats.map(|(_, beat)| Listing {
+            serves: beat.state == NodeState::Primary,
+            sample: beat.fields.clients,
         });
         Listings { serves: self.state() == NodeState::Primary, peers: peers.collect() }
     }
@@ -109,7 +110,7 @@ impl<R: Register> Member<R> {
     /// Returns a client because of which a node fails the `clients` test.
     pub(super) fn failed_client(&self, node: NodeId) -> Option<IpAddr> {
         match self.peers.peer_of(node) {
-            Some(peer) => peer.heartbeat()?.fields?.clients.failed_client(),
+            Some(peer) => peer.heartbeat()?.fields.clients.failed_client(),
             None => self.fitness.clients.failed_client(),
         }
     }
@@ -137,11 +138,7 @@ impl<R: Register> Member<R> {
         let (before, own) = (self.fitness.own.faults, self.peers.identity().config.digest());
         let comparable =
             self.peers.reachable(now_us).filter(|(_, beat)| beat.config_digest == *own);
-        self.fitness.assess(
-            now_us,
-            evidence,
-            comparable.filter_map(|(_, beat)| Some(beat.fields?.fitness)),
-        );
+        self.fitness.assess(now_us, evidence, comparable.map(|(_, beat)| beat.fields.fitness));
         let faults = self.fitness.own.faults;
         if faults.impairment() == Impairment::None {
             self.damping.attempts = 0;
@@ -248,7 +245,7 @@ impl<R: Register> Member<R> {
             let peer = &self.peers[index];
             beat.state.holds_nothing()
                 && !beat.drained
-                && beat.availability().is_some_and(|own| own.holder_timeout_ms < u16::MAX)
+                && beat.fields.availability.holder_timeout_ms < u16::MAX
                 && !beat.is_blocked()
                 && !peer.lacks_register()
                 && peer.faults().impairment() < Impairment::Total

@@ -13,14 +13,7 @@ impl<R: Register> Member<R> {
     pub(super) fn send(&mut self, now_us: u64, emit: &mut impl FnMut(Path, PeerIndex, &[u8])) {
         let interval_us = self.heartbeat_interval_us();
         if self.peers.take_heartbeat_due(now_us, interval_us) {
-            let is_deaf = self.isolation.is_deaf(context!(self, now_us));
             for to in self.peers.indices() {
-                // An older release would not ignore the heartbeats of a deaf node.
-                let beat = self.peers[to].heartbeat();
-                if is_deaf && beat.is_some_and(|beat| beat.availability().is_none()) {
-                    continue;
-                }
-
                 let heartbeat = Body::Heartbeat(self.heartbeat(now_us, to));
                 self.peers.transmit(now_us, to, self.config.paths(), heartbeat, emit);
             }
@@ -33,8 +26,10 @@ impl<R: Register> Member<R> {
         let peer = &self.peers[to];
         let identity = self.peers.identity();
         let (log, admitting, switching_over) = self.log_for(to);
-        let [config, content] = identity.manifests_for(peer.log_format());
-        let offered = self.mandate.offered.filter(|_| self.peers.reads_offers(to));
+
+        // An outdated peer is never introduced. It could reject the optional parts, and then take this node for dead.
+        let is_introduced = peer.introduced().is_some();
+        let offered = self.mandate.offered.filter(|_| is_introduced);
 
         Heartbeat {
             priority: self.config.priority,
@@ -53,21 +48,21 @@ impl<R: Register> Member<R> {
             admitting,
             switching_over,
             selects: self.mandate.successor_at(to).is_some_and(|successor| successor.is_approved),
-            register: peer.reads_extensions().then(|| self.register.kind()),
-            lacks_voters: peer.reads_extensions() && !self.register.health().is_redundant,
+            register: is_introduced.then(|| self.register.kind()),
+            lacks_voters: is_introduced && !self.register.health().is_redundant,
             keys: identity.keys.ids().collect(),
             log_version: identity.log_version,
             link_version: identity.link_version,
             snapshot_version: identity.snapshot_version,
             workers: identity.workers,
             echo_sent_us: peer.last_sent_us(),
-            config_digest: *config.digest(),
-            content_digest: *content.digest(),
+            config_digest: *identity.config.digest(),
+            content_digest: *identity.content.digest(),
             view: self.register.view().clone(),
             key_exchange: self.peers.exchanges.step_for(to, peer.introduced()),
             offered: self.conversion_target(to).or(offered),
-            client_trust: self.peers.client_trust.filter(|_| peer.reads_extensions()),
-            fields: Some(self.tagged_fields(now_us, to)),
+            client_trust: self.peers.client_trust.filter(|_| is_introduced),
+            fields: self.tagged_fields(now_us, to),
         }
     }
 
@@ -98,13 +93,12 @@ impl<R: Register> Member<R> {
         };
 
         Fields {
-            availability: Some(availability),
+            availability,
             fitness: self.fitness.own,
             clients: self.fitness.clients,
             routing: self.routing.as_ref().map(|routing| routing.state_for(to)),
             relays,
             proposal,
-            log_revision: crate::fields::CURRENT_GENERATION,
             ..self.mandate.fields
         }
     }

@@ -72,8 +72,9 @@ impl Holders {
 
     /// Returns the shortest timeout of this node and its peers, up to [`LONG_TIMEOUT_US`].
     pub fn shortest_timeout_us(&self, context: &Context<'_>) -> u64 {
-        let announced = context.peers.iter().filter_map(|peer| peer.heartbeat()?.availability());
-        let timeouts = announced.map(|peer| u64::from(peer.holder_timeout_ms) * 1_000);
+        let beats = context.peers.iter().filter_map(Peer::heartbeat);
+        let timeouts =
+            beats.map(|beat| u64::from(beat.fields.availability.holder_timeout_ms) * 1_000);
         timeouts.chain(self.timeout_us).fold(LONG_TIMEOUT_US, u64::min)
     }
 
@@ -124,7 +125,7 @@ impl Holders {
         let applies = context.is_binding()
             && context.health.has_majority
             && self.unlisted(context).is_none()
-            && !context.peers.saw_unknown_key(context.now_us)
+            && !context.peers.may_have_rejected_peer(context.now_us)
             && !context.view.in_sync.iter().any(is_responsive);
 
         match context.phase {
@@ -148,7 +149,7 @@ impl Holders {
         let wait_us = config.lone_start_us.min(short_us.unwrap_or(u64::MAX));
 
         // A peer that cannot receive keeps introducing itself. A binding register makes it safe to ignore that.
-        let alone_since_us = match context.is_binding() && !peers.saw_unknown_key(now_us) {
+        let alone_since_us = match context.is_binding() && !peers.may_have_rejected_peer(now_us) {
             true => {
                 peers.iter().filter_map(Peer::last_seen_us).fold(peers.stall_end_us(), u64::max)
             }
@@ -208,7 +209,7 @@ impl Holders {
             || !self.lone_start_elapsed(context, report)
             || self.timeout_us.is_some_and(|timeout_us| timeout_us < LONG_TIMEOUT_US)
                 && self.gives_up_us.is_some()
-            || context.peers.saw_unknown_key(now_us)
+            || context.peers.may_have_rejected_peer(now_us)
         {
             return;
         }

@@ -68,9 +68,8 @@ impl Loss {
 
     /// Starts or ends the test.
     pub fn update(&mut self, context: &Context<'_>) {
-        let reachable = context.peers.reachable(context.now_us);
-        let mut reports = reachable.filter_map(|(_, beat)| beat.availability());
-        let is_reported = reports.any(|report| report.misses_heartbeats);
+        let mut reachable = context.peers.reachable(context.now_us);
+        let is_reported = reachable.any(|(_, beat)| beat.fields.availability.misses_heartbeats);
 
         let is_needed = context.config.lan_watch && (is_reported || Loss::is_observed(context));
         self.history = is_needed.then(|| self.history.take().unwrap_or_default());

@@ -38,9 +38,8 @@ impl<R: Register> Member<R> {
             // A peer with a different configuration may use a different register, unless it is in our view and merely
             // reloaded.
             _ => {
-                let [ours, _] = self.peers.identity().manifests_for(Some(beat.log_format()));
                 peer.id().is_some_and(|id| self.register.view().has(id))
-                    || beat.config_digest == *ours.digest()
+                    || beat.config_digest == *self.peers.identity().config.digest()
             }
         };
         if applies {

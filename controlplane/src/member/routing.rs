@@ -264,5 +264,5 @@ impl Routing {
 fn serving_peer(now_us: u64, peers: &Peers) -> Option<PeerIndex> {
     let primaries = peers.reachable(now_us).filter(|(_, beat)| beat.state == NodeState::Primary);
     let (index, beat) = primaries.max_by_key(|(_, beat)| beat.view.epoch)?;
-    beat.fields?.routing.map(|_| index)
+    beat.fields.routing.map(|_| index)
 }

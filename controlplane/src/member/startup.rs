@@ -204,9 +204,7 @@ impl<R: Register> Member<R> {
 
         // A working LAN wins, and then the newer configuration.
         let by_lan = (self.lan.state != LanState::Silent).cmp(&(beat.lan != LanState::Silent));
-        let own = self.mandate.fields.version.rank();
-        let by_version =
-            beat.fields.map_or(Ordering::Equal, |fields| own.cmp(&fields.version.rank()));
+        let by_version = self.mandate.fields.version.rank().cmp(&beat.fields.version.rank());
         match by_lan.then(by_version) {
             Ordering::Equal => self.peers.outranks(index, beat),
             order => order.is_gt(),

@@ -5,10 +5,11 @@ use contract::{Directive, GateMode, Role};
 use crate::events::awaits_holder;
 use crate::fields::FileState;
 use crate::identity::NodeId;
-use crate::message::Heartbeat;
+use crate::message::{Heartbeat, MessageError};
 use crate::node_state::NodeState;
 use crate::peers::Peer;
 use crate::register::Register;
+use crate::rollout::Outcome;
 use crate::status::{Gate, MemberCounters, MemberStatus};
 
 use super::{Activity, Member, Phase, Serving, context};
@@ -78,7 +79,7 @@ impl<R: Register> Member<R> {
             configuration: None,
             file: FileState::InEffect,
             reload_error: None,
-            outcome: None,
+            outcome: Outcome::InEffect,
             reload: None,
             home: self.placement.home.map(|name| name.to_string()),
             standby,
@@ -144,6 +145,12 @@ impl<R: Register> Member<R> {
                 ""
             };
             return Some(format!("{action} {what}: no response for {for_ms} ms{advice}"));
+        }
+
+        if let Some(peer) = self.peers.outdated_peer(now_us)
+            && !self.pair_in_sync(now_us)
+        {
+            return Some(MessageError::Outdated(peer).to_string());
         }
 
         let lacks_state =

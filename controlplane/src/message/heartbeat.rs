@@ -1,4 +1,4 @@
-//! The heartbeat and its fixed encoding, which older releases share.
+//! The heartbeat and its fixed encoding, which cannot change without a new message version.
 
 use arrayvec::ArrayVec;
 use contract::keys::MAX_KEYS;
@@ -6,7 +6,7 @@ use contract::{Epoch, KeyId, MAX_LINKS};
 
 use super::codec::{Reader, Writer};
 use crate::fields::Fields;
-use crate::identity::{Digests, LogFormat, NodeId};
+use crate::identity::{Digests, NodeId};
 use crate::node_state::NodeState;
 use crate::register::{MAX_IN_SYNC, RegisterKind, View};
 use crate::status::LanState;
@@ -27,9 +27,7 @@ const LAN_SILENT: u16 = 4096;
 const FROZEN: u16 = 8192;
 const PUBLIC_KEY: u16 = 16384;
 const SELECTS: u16 = 32768;
-/// Set in the link version of a heartbeat that takes part in a key exchange. A release without the exchange would drop
-/// a heartbeat with an unknown flag. With a different link version, such a release still sees the sender, but refuses
-/// to share a log with it.
+/// Set in the link version of a heartbeat that takes part in a key exchange.
 pub(super) const KEY_EXCHANGE: u16 = 256;
 /// The upper bits of the state byte describe the register.
 const STATE_MASK: u8 = 0x1f;
@@ -81,10 +79,9 @@ pub struct Heartbeat {
     /// The receiver becomes primary once it holds the state.
     pub switching_over: bool,
     /// The sender is the primary, and will switch over to the receiver once that runs the `offered` configuration. In
-    /// groups other than the first, it is set even if the configuration stays the same. Not sent to nodes with a log
-    /// version below 7.
+    /// groups other than the first, it is set even if the configuration stays the same.
     pub selects: bool,
-    /// Nodes with a log version below 7 neither send nor accept this field and the next.
+    /// `None` until the sender has received a message from the receiver.
     pub register: Option<RegisterKind>,
     /// The sender could not change the view after the loss of another node.
     pub lacks_voters: bool,
@@ -100,35 +97,25 @@ pub struct Heartbeat {
     pub content_digest: [u8; 32],
     pub view: View,
     pub key_exchange: KeyExchange,
-    /// Digests of the configuration and files that the sender offers for a reload. Not sent to the previous release.
+    /// Digests of the configuration and files that the sender offers for a reload.
     pub offered: Option<Digests>,
-    /// The digest of the sender's TLS client CAs and revocation lists. Not sent to nodes with a log version below 7.
+    /// The digest of the sender's TLS client CAs and revocation lists.
     pub client_trust: Option<u64>,
-    /// `None` if the sender's release has no tagged fields. New fields belong here.
-    pub fields: Option<Fields>,
+    /// New fields belong here.
+    pub fields: Fields,
 }
 
 impl Heartbeat {
-    pub(crate) fn availability(&self) -> Option<crate::fields::Availability> {
-        self.fields?.availability
-    }
-
     pub(crate) fn is_blocked(&self) -> bool {
-        self.availability().is_some_and(|availability| availability.is_blocked)
+        self.fields.availability.is_blocked
     }
 
     pub(crate) fn is_promoted(&self) -> bool {
-        self.availability().is_some_and(|availability| availability.is_promoted)
-    }
-
-    #[must_use]
-    pub fn log_format(&self) -> LogFormat {
-        let revision = self.fields.as_ref().map_or(0, |fields| fields.log_revision);
-        LogFormat { version: self.log_version, revision }
+        self.fields.availability.is_promoted
     }
 
     pub(crate) fn faults(&self) -> crate::fitness::Faults {
-        self.fields.unwrap_or_default().fitness.faults
+        self.fields.fitness.faults
     }
 
     /// Returns the digests of the sender's configuration and content.
@@ -258,7 +245,7 @@ impl Heartbeat {
             key_exchange,
             offered,
             client_trust,
-            fields: None,
+            fields: Fields::default(),
         })
     }
 }

@@ -1,10 +1,14 @@
-//! Checks the heartbeats that this release exchanges with the last one during an upgrade.
+//! Checks the heartbeats that this release exchanges with the last one during an upgrade, and the refusal of
+//! earlier ones.
 
 use std::fs;
 
+use contract::Role;
+
 use super::*;
-use crate::member::tests::world::{World, identity};
-use crate::{Identity, Manifest, MemberConfig, NodeState, Offer};
+use crate::member::tests::world::{RegisterType, World, identity};
+use crate::member::tests::{CONFIRMED, OPEN};
+use crate::{Event, Identity, Manifest, MemberConfig, NodeState, Offer};
 
 const SAVED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/last-release/heartbeat.bin");
 
@@ -73,11 +77,105 @@ fn heartbeat_of_the_last_release_is_decoded_and_encoded_unchanged() {
     assert_eq!((beat.digests(), beat.offered), (a.digests(), Some(offer().digests())));
     assert_eq!(beat.client_trust, Some(77));
     assert!(matches!(beat.key_exchange, KeyExchange::PublicKey(_)));
-    assert_eq!(beat.availability().unwrap().holder_timeout_ms, 3_000);
+    assert_eq!(beat.fields.availability.holder_timeout_ms, 3_000);
 }
 
 /// With a lower value, a primary of 0.7.0 turns off transparent pools before it saves its snapshots.
 #[test]
 fn heartbeat_has_field_4_with_the_value_3() {
     assert!(tagged_fields(&current_heartbeat()).contains(&(4, vec![3])));
+}
+
+/// The ways in which the heartbeats of releases before 0.7.0 differ.
+#[derive(Debug, Clone, Copy)]
+enum Age {
+    NoFields,
+    NoRevision,
+    LowRevision,
+    NoAvailability,
+}
+
+/// Turns a heartbeat into that of an outdated release.
+fn outdate(datagram: &[u8], age: Age) -> Vec<u8> {
+    let mut opened = Datagram::new();
+    let mut message = Message::decode(datagram, &keys(), &mut opened).unwrap();
+    let mut fields = tagged_fields(datagram);
+    match age {
+        Age::NoFields => message.seq &= !HAS_FIELDS,
+        Age::NoRevision => fields.retain(|(tag, _)| *tag != 4),
+        Age::LowRevision => fields.iter_mut().find(|(tag, _)| *tag == 4).unwrap().1 = vec![2],
+        Age::NoAvailability => fields.retain(|(tag, _)| *tag != 13),
+    }
+
+    let mut datagram = message.encode(&keys());
+    datagram.truncate(Reader(&datagram[LENGTH_OFFSET..]).u16().unwrap().into());
+    if message.seq & HAS_FIELDS != 0 {
+        let mut out = Writer(Datagram::new());
+        for (tag, value) in fields {
+            out.put(&[tag]);
+            out.u16(value.len() as u16);
+            out.put(&value);
+        }
+        let key = keys().control(keys().sealing_id(), message.from.incarnation).unwrap();
+        append_fields(&mut datagram, &key, message.seq, &mut out.0);
+    }
+    datagram.to_vec()
+}
+
+#[test]
+fn heartbeat_of_an_earlier_release_is_outdated() {
+    let saved = fs::read(SAVED).unwrap();
+    for age in [Age::NoFields, Age::NoRevision, Age::LowRevision, Age::NoAvailability] {
+        let error = Message::decode(&outdate(&saved, age), &keys(), &mut Datagram::new()).err();
+        assert_eq!(error, Some(MessageError::Outdated(identity("a", 1).name)), "{age:?}");
+    }
+}
+
+/// Returns a pair in which b has restarted beside an outdated primary, long enough ago for all timeouts to expire.
+/// Nothing responds for the VIPs, so only the heartbeats can keep b from serving.
+fn beside_outdated_primary(register: RegisterType) -> World {
+    let config = MemberConfig { holder_timeout_us: Some(3_000_000), ..MemberConfig::default() };
+    let world = World { register, config, allows_rejections: true, ..World::external(2) };
+    let mut world = world.start_all().form();
+
+    world.members[1] = None;
+    world.run_ms(200);
+    world.sent.clear();
+    world.start(1, 3);
+    for _ in 0..10_000 {
+        world.run_ms(1);
+        for (.., datagram) in world.sent.iter_mut().filter(|(from, ..)| *from == 0) {
+            *datagram = outdate(datagram, Age::LowRevision);
+        }
+    }
+    world
+}
+
+#[test]
+fn node_neither_joins_nor_replaces_an_outdated_primary() {
+    for register in [RegisterType::Pair, RegisterType::External] {
+        let world = beside_outdated_primary(register);
+        assert_eq!(world.roles(), (OPEN, Role::Spare));
+
+        let status = world.status(1);
+        assert_eq!(status.state, NodeState::Starting);
+        assert!(status.reason.unwrap().contains("upgrade all nodes to 0.7.0 first"));
+        let names = Vec::from_iter(world.events[1].iter().map(Event::name));
+        assert_eq!(names, ["outdated_peer"]);
+    }
+}
+
+#[test]
+fn node_serves_once_the_outdated_primary_has_stopped_or_restarted() {
+    for register in [|| RegisterType::Pair, || RegisterType::External] {
+        let mut world = beside_outdated_primary(register());
+        world.members[0] = None;
+        world.run_ms(7_000);
+        assert_eq!(world.role(1), OPEN);
+
+        let mut world = beside_outdated_primary(register());
+        world.start(0, 4);
+        world.run_ms(100);
+        assert_eq!(world.roles(), (CONFIRMED, Role::Backup));
+    }
 }

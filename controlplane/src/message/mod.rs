@@ -17,9 +17,8 @@
 //! sent on several paths uses the same datagram on each, and no other message reuses its sequence number. Each path
 //! detects duplicates by sequence number.
 //!
-//! If bit 62 of its sequence number is set, a heartbeat is followed by its [tagged fields](crate::fields): their length
-//! in two bytes, the encrypted fields and a second tag, whose nonce is the sequence number with bit 63 set. Older releases
-//! count from 1, and ignore whatever follows the total length.
+//! A heartbeat is followed by its [tagged fields](crate::fields): their length in two bytes, the encrypted fields and a
+//! second tag, whose nonce is the sequence number with bit 63 set. Bit 62 of the sequence number announces them.
 //!
 //! Incarnations are random. A peer's incarnation is considered alive only once it addresses this node's incarnation as
 //! the receiver; its earlier messages are not acted on. Log sessions are opened only between two incarnations that have
@@ -37,7 +36,7 @@ use contract::aead::{Key, TAG_BYTES};
 use contract::{Incarnation, KeyId, KeyRing};
 use thiserror::Error;
 
-use crate::fields::Fields;
+use crate::fields::{Fields, FieldsError};
 use crate::identity::{NodeId, NodeName};
 use codec::{Reader, Writer};
 pub use heartbeat::{Heartbeat, KeyExchange};
@@ -46,7 +45,7 @@ const MAGIC: [u8; 4] = *b"HFCP";
 pub const VERSION: u8 = 8;
 const LENGTH_OFFSET: usize = 6;
 const HEADER_BYTES: usize = 28;
-/// Set in all sequence numbers of a node that sends tagged fields.
+/// Set in all sequence numbers. Without it, a heartbeat is [outdated](MessageError::Outdated).
 pub const HAS_FIELDS: u64 = 1 << 62;
 const FIELDS_NONCE: u64 = 1 << 63;
 
@@ -66,6 +65,11 @@ pub enum MessageError {
         "unsupported control message version {0}: expected {VERSION}; run the same release on all nodes"
     )]
     Version(u8),
+    #[error(
+        "{0} runs a release before 0.7.0, so this node can neither join nor replace it; upgrade all nodes to 0.7.0 \
+         first, or stop all nodes and then start them with this release"
+    )]
+    Outdated(NodeName),
     #[error(
         "control message is encrypted with unknown key {0}: it comes from another cluster, or the nodes have \
          different keys; compare [cluster] name and secret and node.key_file on both nodes"
@@ -89,10 +93,10 @@ pub enum MessageError {
 pub enum ManifestKind {
     Config = 1,
     Content = 2,
-    /// The manifests of a reload offer. The previous release supports neither.
+    /// The manifests of a reload offer.
     OfferedConfig = 3,
     OfferedContent = 4,
-    /// The text of the configuration in effect. Nodes with a log version below 7 do not support it.
+    /// The text of the configuration in effect.
     Source = 5,
 }
 
@@ -102,7 +106,6 @@ pub enum Body<'a> {
     Heartbeat(Heartbeat),
     ManifestRequest { which: ManifestKind, chunk: u32 },
     ManifestChunk { which: ManifestKind, chunk: u32, chunks: u32, bytes: &'a [u8] },
-    // Nodes with a log version below 6 support neither of the following messages.
     Command { number: u64, text: &'a [u8] },
     CommandOutcome { number: u64, done: bool },
 }
@@ -152,13 +155,10 @@ impl Message<'_> {
         let tag = key.seal(self.seq, clear, text);
         datagram.extend(tag);
 
-        // The tagged fields lie beyond the stated length, where older releases ignore them. They
-        // are sealed with their own nonce, and a bit of the sequence number announces them.
-        if let Body::Heartbeat(heartbeat) = &self.body
-            && self.seq & HAS_FIELDS != 0
-        {
+        // The tagged fields lie beyond the stated length, so they are sealed with their own nonce.
+        if let Body::Heartbeat(heartbeat) = &self.body {
             let mut fields = Writer(Datagram::new());
-            heartbeat.fields.unwrap_or_default().write(|bytes| fields.put(bytes));
+            heartbeat.fields.write(|bytes| fields.put(bytes));
             append_fields(&mut datagram, &key, self.seq, &mut fields.0);
         }
         datagram
@@ -168,7 +168,7 @@ impl Message<'_> {
     /// of a short frame, are ignored.
     ///
     /// # Errors
-    /// Fails if the datagram is malformed or corrupted, has a different version, or belongs to another cluster.
+    /// Fails if the datagram is malformed or corrupted, comes from an unsupported release, or belongs to another cluster.
     pub fn decode<'a>(
         datagram: &[u8],
         keys: &KeyRing,
@@ -196,8 +196,8 @@ impl Message<'_> {
         let mut reader = Reader(text);
         let message = Message::read(kind, incarnation, seq, &mut reader);
         let mut message = message.filter(|_| reader.0.is_empty()).ok_or(MessageError::Malformed)?;
-        if let (Body::Heartbeat(heartbeat), true) = (&mut message.body, seq & HAS_FIELDS != 0) {
-            heartbeat.fields = Some(open_fields(&datagram[length..], &key, seq)?);
+        if let Body::Heartbeat(heartbeat) = &mut message.body {
+            heartbeat.fields = open_fields(&datagram[length..], &key, seq, message.from.name)?;
         }
         Ok(message)
     }
@@ -240,13 +240,21 @@ fn append_fields(datagram: &mut Datagram, key: &Key, seq: u64, fields: &mut [u8]
     datagram.extend(fields.iter().copied().chain(tag));
 }
 
-fn open_fields(bytes: &[u8], key: &Key, seq: u64) -> Result<Fields, MessageError> {
+fn open_fields(bytes: &[u8], key: &Key, seq: u64, from: NodeName) -> Result<Fields, MessageError> {
+    if seq & HAS_FIELDS == 0 {
+        return Err(MessageError::Outdated(from));
+    }
+
     let mut reader = Reader(bytes);
     let sealed = reader.u16().and_then(|length| reader.take(usize::from(length) + TAG_BYTES));
     let sealed = sealed.and_then(|sealed| Datagram::try_from(sealed).ok());
     let mut sealed = sealed.ok_or(MessageError::Malformed)?;
     let text = key.open(seq | FIELDS_NONCE, &[], &mut sealed).ok_or(MessageError::Unauthentic)?;
-    Fields::read(text).ok_or(MessageError::Malformed)
+
+    Fields::read(text).map_err(|error| match error {
+        FieldsError::Truncated => MessageError::Malformed,
+        FieldsError::Outdated => MessageError::Outdated(from),
+    })
 }
 
 impl Body<'_> {

@@ -79,14 +79,14 @@ prop_compose! {
             key_exchange,
             offered,
             client_trust,
-            fields: None,
+            fields: Fields::default(),
         }
     }
 }
 
 prop_compose! {
     fn any_fields()(
-        (generation, is_edit, reload_failed, abandoned, log_revision) in any::<(u64, bool, bool, Option<u64>, u8)>(),
+        (generation, is_edit, reload_failed, abandoned) in any::<(u64, bool, bool, Option<u64>)>(),
         file in prop::sample::select(&[FileState::InEffect, FileState::Pending, FileState::Outdated]),
         restart in prop::sample::select(&[RestartStage::None, Yielding, Queued, Restarting, Rejoining]),
         (faults, masks) in any::<(u16, [(u32, u32); 6])>(),
@@ -100,7 +100,7 @@ prop_compose! {
             crate::fields::RoutingState { grants, forwards, announces, attracts, awaits_lease, sessions }
         });
         let version = Version { generation, is_edit };
-        Fields { version, file, reload_failed, abandoned, restart, log_revision, fitness, routing, relays, proposal, ..Fields::default() }
+        Fields { version, file, reload_failed, abandoned, restart, fitness, routing, relays, proposal, ..Fields::default() }
     }
 }
 
@@ -127,9 +127,9 @@ prop_compose! {
         fields in any_fields(),
     ) -> Message<'static> {
         if let Body::Heartbeat(heartbeat) = &mut body {
-            heartbeat.fields = (seq & HAS_FIELDS != 0).then_some(fields);
+            heartbeat.fields = fields;
         }
-        Message { from, to: to.map(Incarnation), seq, sent_us, body }
+        Message { from, to: to.map(Incarnation), seq: seq | HAS_FIELDS, sent_us, body }
     }
 }
 
@@ -145,27 +145,26 @@ proptest! {
     /// The test plays a later release, which has a new field and a longer value for an existing one.
     #[test]
     fn field_can_be_added_without_a_new_version(beat in any_heartbeat(), fields in any_fields()) {
-        let body = Body::Heartbeat(Heartbeat { fields: Some(fields), ..beat });
+        let body = Body::Heartbeat(Heartbeat { fields, ..beat });
         let message = Message { seq: HAS_FIELDS + 1, body, ..query() };
         let mut datagram = message.encode(&keys());
         datagram.truncate(u16::from_le_bytes([datagram[6], datagram[7]]).into());
         let mut later = vec![200, 3, 0, 1, 2, 3];
         fields.write(|bytes| later.extend(bytes));
-        later.extend([4, 2, 0, fields.log_revision, 9]);
+        later.extend([4, 2, 0, 4, 9]);
         let key = keys().control(keys().sealing_id(), message.from.incarnation).unwrap();
         append_fields(&mut datagram, &key, message.seq, &mut later);
         let mut opened = Datagram::new();
         prop_assert_eq!(Message::decode(&datagram, &keys(), &mut opened), Ok(message));
     }
 
-    /// A release without the key exchange must be able to parse a request, and must see a different link version.
     #[test]
     fn key_exchange_request_changes_only_the_link_version(beat in any_heartbeat()) {
         let encode = |beat| Message { body: Body::Heartbeat(beat), ..query() }.encode(&keys());
         let link_version = beat.link_version | KEY_EXCHANGE;
         let request = Heartbeat { key_exchange: KeyExchange::Requested, ..beat.clone() };
-        let legacy = Heartbeat { key_exchange: KeyExchange::Off, link_version, ..beat };
-        prop_assert_eq!(encode(request), encode(legacy));
+        let flagged = Heartbeat { key_exchange: KeyExchange::Off, link_version, ..beat };
+        prop_assert_eq!(encode(request), encode(flagged));
     }
 
     #[test]

@@ -174,7 +174,7 @@ impl Peers {
     }
 
     fn report_peer_mismatches(&mut self, now_us: u64, events: &mut EventQueue, index: PeerIndex) {
-        let ours = self.identity.manifests_for(self[index].log_format());
+        let ours = [&self.identity.config, &self.identity.content];
         if let Some((what, diff)) = self.fetches[index.as_usize()].take_diff(ours) {
             self.record_refusal(now_us, events, index, what, diff);
         }

@@ -3,7 +3,7 @@
 use contract::{Incarnation, Path, PeerIndex};
 
 use crate::events::{Event, EventQueue};
-use crate::identity::NodeId;
+use crate::identity::{NodeId, NodeName};
 use crate::message::{Body, CHUNK_BYTES, Datagram, Heartbeat, ManifestKind, Message, MessageError};
 use crate::node_state::NodeState;
 
@@ -32,10 +32,14 @@ impl Peers {
                 self.last_seen_us = now_us;
                 self.unknown_key_us = Some(now_us);
             }
+            if let MessageError::Outdated(peer) = error {
+                self.note_outdated(now_us, peer, events);
+            }
+
             let counters = &mut self.counters;
             *match error {
                 MessageError::Malformed => &mut counters.malformed,
-                MessageError::Version(_) => &mut counters.other_version,
+                MessageError::Version(_) | MessageError::Outdated(_) => &mut counters.other_version,
                 MessageError::UnknownKey(_) => &mut counters.unknown_key,
                 MessageError::Unauthentic => &mut counters.unauthentic,
                 MessageError::UnknownNode(_) => &mut counters.strangers,
@@ -45,6 +49,17 @@ impl Peers {
             } += 1;
         }
         result
+    }
+
+    /// Records an outdated heartbeat. Its sender may be serving, so it must not be taken for dead.
+    fn note_outdated(&mut self, now_us: u64, peer: NodeName, events: &mut EventQueue) {
+        let Some(index) = self.index_of(peer) else { return };
+        if !self.is_recent(now_us, self[index].outdated_us) {
+            events.push(now_us, Event::OutdatedPeer { peer });
+        }
+
+        self.peers[index.as_usize()].outdated_us = Some(now_us);
+        self.last_seen_us = now_us;
     }
 
     /// Decodes a datagram, tracks its sender's incarnation, and handles its body.
@@ -64,7 +79,7 @@ impl Peers {
         let index = self.index_of(peer.name).ok_or(MessageError::UnknownNode(peer.name))?;
 
         if let Body::Heartbeat(beat) = &message.body
-            && beat.availability().is_some_and(|sender| sender.is_deaf)
+            && beat.fields.availability.is_deaf
         {
             self.last_ignored_us = now_us;
             return Ok(None);
@@ -181,7 +196,9 @@ impl Peers {
         if self[from].heartbeat().is_some_and(|before| before.digests() != heartbeat.digests()) {
             self.fetches[from.as_usize()] = ManifestFetch::default();
         }
-        self.peers[from.as_usize()].store_heartbeat(seq, heartbeat).is_some()
+        let peer = &mut self.peers[from.as_usize()];
+        peer.outdated_us = None;
+        peer.store_heartbeat(seq, heartbeat).is_some()
     }
 
     /// Schedules an immediate heartbeat, for a state change that a peer is waiting for.
@@ -205,10 +222,9 @@ impl Peers {
     /// Sends the manifest chunks that peers requested, and this node's own chunk requests.
     pub fn send_manifests(&mut self, now_us: u64, emit: &mut impl FnMut(Path, PeerIndex, &[u8])) {
         for (to, path, kind, chunk) in std::mem::take(&mut self.responses) {
-            let [config, content] = self.identity.manifests_for(self[to].log_format());
             let manifest = match kind {
-                ManifestKind::Config => Some(config.clone()),
-                ManifestKind::Content => Some(content.clone()),
+                ManifestKind::Config => Some(self.identity.config.clone()),
+                ManifestKind::Content => Some(self.identity.content.clone()),
                 ManifestKind::OfferedConfig => self.offered.clone().map(|[config, _]| config),
                 ManifestKind::OfferedContent => self.offered.clone().map(|[_, content]| content),
                 ManifestKind::Source => self.identity.source.clone(),

@@ -33,8 +33,6 @@ pub use peer::Peer;
 
 /// Maximum number of manifest chunks sent in one poll.
 const MAX_RESPONSES: usize = 4;
-/// Older nodes neither share their configuration nor read portable snapshots.
-const FIRST_LOG_VERSION_WITH_SOURCE: u16 = 7;
 
 #[derive(Debug)]
 pub struct Peers {
@@ -116,19 +114,13 @@ impl Peers {
     /// Replaces the manifests after a reload. Earlier comparisons with peers are discarded, as their results may
     /// change.
     pub fn change_manifests(&mut self, offer: &Offer) {
-        let Offer { config, content, older, source, .. } = offer.clone();
-        self.identity = Identity { config, content, older, source, ..self.identity.clone() };
+        let Offer { config, content, source, .. } = offer.clone();
+        self.identity = Identity { config, content, source, ..self.identity.clone() };
         self.clear_refusals();
     }
 
     pub fn change_source(&mut self, source: Option<Manifest>) {
         self.identity.source = source;
-    }
-
-    /// Makes this node send the heartbeats of a release without tagged fields.
-    #[cfg(test)]
-    pub fn omit_fields(&mut self) {
-        self.seq &= !HAS_FIELDS;
     }
 
     pub fn counters(&self) -> MemberCounters {
@@ -174,8 +166,22 @@ impl Peers {
 
     /// Returns whether a message with an unknown key arrived on a link within the lone-start time.
     pub fn saw_unknown_key(&self, now_us: u64) -> bool {
-        self.unknown_key_us
-            .is_some_and(|at_us| now_us.saturating_sub(at_us) < self.config.lone_start_us)
+        self.is_recent(now_us, self.unknown_key_us)
+    }
+
+    /// Returns a peer whose last heartbeat was outdated, and arrived within the lone-start time.
+    pub fn outdated_peer(&self, now_us: u64) -> Option<NodeName> {
+        let peer = self.iter().find(|peer| self.is_recent(now_us, peer.outdated_us))?;
+        Some(peer.name)
+    }
+
+    /// Returns whether a peer may be serving although it appears to be silent, because this node rejects its messages.
+    pub fn may_have_rejected_peer(&self, now_us: u64) -> bool {
+        self.saw_unknown_key(now_us) || self.outdated_peer(now_us).is_some()
+    }
+
+    fn is_recent(&self, now_us: u64, at_us: Option<u64>) -> bool {
+        at_us.is_some_and(|at_us| now_us.saturating_sub(at_us) < self.config.lone_start_us)
     }
 
     /// Returns when the next heartbeat is due or the next path times out, whichever comes first.
@@ -229,26 +235,19 @@ impl Peers {
         (self.config.priority, self[index].name) > (beat.priority, self.identity.name)
     }
 
-    /// Returns whether this node and the sender of `beat` can exchange their configurations.
-    pub fn can_exchange_source(&self, beat: &Heartbeat) -> bool {
-        self.identity.source.is_some() && beat.log_version >= FIRST_LOG_VERSION_WITH_SOURCE
+    /// Returns whether this node can pass its configuration to a peer.
+    pub fn has_source(&self) -> bool {
+        self.identity.source.is_some()
     }
 
     /// Returns whether the sender of `beat` has another configuration, and the node without state can adopt it.
     pub fn can_align_with(&self, beat: &Heartbeat) -> bool {
-        let [config, _] = self.identity.manifests_for(Some(beat.log_format()));
-        self.can_exchange_source(beat) && beat.config_digest != *config.digest()
+        self.has_source() && beat.config_digest != *self.identity.config.digest()
     }
 
     /// Returns whether the sender of `beat` is about to switch over to the configuration that this node runs.
     pub fn is_selected_by(&self, beat: &Heartbeat) -> bool {
         beat.selects && beat.offered == Some(self.identity.digests())
-    }
-
-    /// Returns whether the peer accepts an offer in a heartbeat. Only the oldest releases lack reloads.
-    pub fn reads_offers(&self, index: PeerIndex) -> bool {
-        let oldest = self.identity.older.first().map_or(0, |older| older.log.version);
-        self[index].log_format().is_some_and(|log| log.version > oldest)
     }
 
     /// Returns the differences that prevent this node from pairing with the peer.
@@ -257,7 +256,7 @@ impl Peers {
         let log = (ours != theirs).then_some(Difference::LogVersion { ours, theirs });
         let (ours, theirs) = (self.identity.link_version, peer.link_version);
         let link = (ours != theirs).then_some(Difference::LinkVersion { ours, theirs });
-        let [config, content] = self.identity.manifests_for(Some(peer.log_format()));
+        let Identity { config, content, .. } = &self.identity;
         let config = (config.digest() != &peer.config_digest).then_some(Difference::Config);
         let content = (content.digest() != &peer.content_digest).then_some(Difference::Content);
         let is_ignored = self.exchanges.is_ignored(peer) == Some(true);

@@ -6,7 +6,7 @@ use contract::{Incarnation, Link, MAX_LINKS, Path};
 use crate::config::MemberConfig;
 use crate::fields::{RestartStage, RoutingState};
 use crate::fitness::{Faults, Test};
-use crate::identity::{LogFormat, NodeId, NodeName};
+use crate::identity::{NodeId, NodeName};
 use crate::message::{Body, Heartbeat, Message, MessageError};
 use crate::status::LanState;
 
@@ -27,6 +27,8 @@ pub struct Peer {
     stale: ArrayVec<Incarnation, MAX_STALE_INCARNATIONS>,
     /// The last two incarnations that were logged as duplicates, in ascending order.
     pub(super) duplicates: Option<[u64; 2]>,
+    /// When the last [outdated](MessageError::Outdated) heartbeat arrived, unless a valid one has followed.
+    pub(super) outdated_us: Option<u64>,
     paths: [PathState; Path::ALL.len()],
     /// Number of links on this node.
     links: usize,
@@ -44,8 +46,6 @@ struct Introduced {
     incarnation: Incarnation,
     /// The newest timestamp received from the peer, which this node echoes.
     sent_us: u64,
-    /// The log format, known once the first heartbeat has arrived.
-    log_format: Option<LogFormat>,
 }
 
 /// The peer's current incarnation, which has addressed this node's incarnation.
@@ -104,6 +104,7 @@ impl Peer {
             introduced: None,
             stale: ArrayVec::new(),
             duplicates: None,
+            outdated_us: None,
             paths: Path::ALL.map(path),
             links: config.links.into(),
             seq_stride: peer_count as u64,
@@ -132,13 +133,6 @@ impl Peer {
 
         // A delayed message from an earlier incarnation must not displace the current one.
         if known != Some(sender) && !self.is_newer_incarnation(message) {
-            // After a rollback, the peer can echo only a heartbeat that its release can parse.
-            if self.is_silent(now_us)
-                && let Some(introduced) = &mut self.introduced
-                && let Body::Heartbeat(beat) = &message.body
-            {
-                introduced.log_format = Some(beat.log_format());
-            }
             return Ok(SenderKind::Introduction);
         }
 
@@ -213,11 +207,7 @@ impl Peer {
     fn introduce(&mut self, incarnation: Incarnation, message: &Message<'_>) {
         let same = self.introduced.filter(|introduced| introduced.incarnation == incarnation);
         let sent_us = same.map_or(0, |introduced| introduced.sent_us).max(message.sent_us);
-        let log_format = match &message.body {
-            Body::Heartbeat(heartbeat) => Some(heartbeat.log_format()),
-            _ => same.and_then(|i| i.log_format),
-        };
-        self.introduced = Some(Introduced { incarnation, sent_us, log_format });
+        self.introduced = Some(Introduced { incarnation, sent_us });
     }
 
     fn change_incarnation(&mut self, now_us: u64, incarnation: Incarnation) {
@@ -264,7 +254,7 @@ impl Peer {
 
     /// Returns the default if the peer does not use routed mode.
     pub fn routing(&self) -> RoutingState {
-        self.heartbeat().and_then(|beat| beat.fields?.routing).unwrap_or_default()
+        self.heartbeat().and_then(|beat| beat.fields.routing).unwrap_or_default()
     }
 
     /// Returns whether the peer reports that it receives this node on no path, although it has had the time.
@@ -279,9 +269,7 @@ impl Peer {
     }
 
     pub fn lacks_register(&self) -> bool {
-        self.heartbeat()
-            .and_then(|beat| beat.fields)
-            .is_some_and(|fields| fields.fitness.lacks_register())
+        self.heartbeat().is_some_and(|beat| beat.fields.fitness.lacks_register())
     }
 
     /// Returns the fitness tests that the peer failed when it was last seen. Older releases report only their LAN.
@@ -299,8 +287,9 @@ impl Peer {
     /// Returns the stage that the peer last reported, unless it has been unresponsive for longer than a restart takes.
     pub fn restart_stage(&self, now_us: u64) -> RestartStage {
         let is_recent = self.last_seen_us().is_some_and(|seen_us| now_us <= seen_us + RESTART_US);
-        let fields = self.heartbeat().and_then(|beat| beat.fields).filter(|_| is_recent);
-        fields.unwrap_or_default().restart
+        self.heartbeat()
+            .filter(|_| is_recent)
+            .map_or(RestartStage::None, |beat| beat.fields.restart)
     }
 
     /// Returns when the current incarnation was first seen.
@@ -320,16 +309,6 @@ impl Peer {
 
     pub fn introduced(&self) -> Option<Incarnation> {
         self.introduced.map(|introduced| introduced.incarnation)
-    }
-
-    /// Returns the log format of the most recently seen incarnation.
-    pub fn log_format(&self) -> Option<LogFormat> {
-        self.introduced?.log_format
-    }
-
-    /// Returns whether the peer accepts the heartbeat fields that were added with log version 7.
-    pub fn reads_extensions(&self) -> bool {
-        self.log_format().is_some_and(|log| log.version >= 7)
     }
 
     pub fn last_sent_us(&self) -> u64 {

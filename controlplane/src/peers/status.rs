@@ -13,7 +13,7 @@ impl Peers {
         let peer = &self[index];
         let id = peer.id();
         let beat = peer.heartbeat();
-        let fields = beat.and_then(|beat| beat.fields).unwrap_or_default();
+        let fields = beat.map(|beat| beat.fields).unwrap_or_default();
         let second = peer.links().find(|link| *link == Link::Second);
         let keys = |beat: &Heartbeat| beat.keys.iter().map(ToString::to_string).collect();
 

@@ -207,13 +207,12 @@ impl Register for QuorumRegister {
         self.watchdog.check(now_us);
 
         if let Some(health) = &mut self.learner {
-            let voters =
-                || beats.iter().filter(|beat| beat.fields.is_some_and(|fields| fields.relays));
+            let voters = || beats.iter().filter(|beat| beat.fields.relays);
             health.has_majority = voters().next().is_some();
             health.is_redundant = voters().filter(|beat| !beat.lacks_voters).count() > 1;
             return;
         }
-        for next in beats.iter().filter_map(|beat| beat.fields?.proposal).map(View::from) {
+        for next in beats.iter().filter_map(|beat| beat.fields.proposal).map(View::from) {
             // Any decision for an epoch settles all of its proposals.
             if self.sent.as_ref().is_none_or(|sent| sent.epoch < next.epoch) {
                 let _outcome = self.compare_and_set(next.epoch.previous(), &next);

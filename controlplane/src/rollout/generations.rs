@@ -17,10 +17,10 @@ impl Rollout {
         let beats = || peers.reachable(now_us).map(|(_, beat)| beat);
         let is_same = |beat: &&Heartbeat| beat.config_digest == *running.config.digest();
 
-        let shared = beats().filter(is_same).filter_map(|beat| beat.fields?.version.in_effect());
+        let shared = beats().filter(is_same).filter_map(|beat| beat.fields.version.in_effect());
         self.history.settle(shared.max(), holds_service);
         if let Some(primary) = beats().find(|beat| !holds_service && peers.is_selected_by(beat)) {
-            self.history.succeed(generation_of(primary));
+            self.history.succeed(primary.fields.version.generation);
         }
 
         let runs_file = self.offers.file().map(|file| file.offer.config == running.config);
@@ -44,7 +44,10 @@ impl Rollout {
 
     /// Makes the file newer than any configuration that a peer has reported, or has got by now.
     pub(super) fn force_file(&mut self, now_us: u64, file: FileStamp, peers: &Peers) {
-        let reported = peers.iter().filter_map(|peer| peer.heartbeat()).map(generation_of);
+        let reported = peers
+            .iter()
+            .filter_map(|peer| peer.heartbeat())
+            .map(|beat| beat.fields.version.generation);
         self.history.force_file_after(reported.fold(file.changed_ms, u64::max));
 
         let mut absent = [false; MAX_PEERS];
@@ -60,18 +63,14 @@ impl Rollout {
 
         for (index, beat) in peers.reachable(now_us) {
             let has_returned = std::mem::take(&mut absent[index.as_usize()]);
-            let seems_newer = generation_of(beat) >= self.history.file_generation();
+            let seems_newer = beat.fields.version.generation >= self.history.file_generation();
             if has_returned
                 && seems_newer
                 && beat.state.holds_nothing()
                 && !self.history.is_file_outdated()
             {
-                self.history.force_file_after(generation_of(beat));
+                self.history.force_file_after(beat.fields.version.generation);
             }
         }
     }
-}
-
-fn generation_of(beat: &Heartbeat) -> u64 {
-    beat.fields.map_or(0, |fields| fields.version.generation)
 }

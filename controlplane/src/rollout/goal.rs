@@ -80,7 +80,7 @@ impl Situation<'_> {
             return None;
         }
         let is_able = |beat: &Heartbeat| {
-            peers.can_exchange_source(beat)
+            peers.has_source()
                 && entry.offer.is_held_by(beat)
                 && self.first.register.is_accepted_by(beat.register)
         };
@@ -146,7 +146,7 @@ impl Situation<'_> {
 
     fn catch_up(&self) -> Option<Goal> {
         self.reachable().find_map(|(peer, beat)| {
-            let generation = beat.fields?.version.in_effect()?;
+            let generation = beat.fields.version.in_effect()?;
             let is_newer = generation > self.tried_generation
                 && self.history.is_behind(generation)
                 && beat.state.holds_nothing()

@@ -38,7 +38,7 @@ use contract::MAX_PEERS;
 use crate::backoff::Backoff;
 use crate::events::Event;
 use crate::fields::{Fields, FileState, RestartStage};
-use crate::identity::{Digests, LogFormat, number_of};
+use crate::identity::{Digests, number_of};
 use crate::member::{Mandate, Member, Standing, Successor};
 use crate::node_state::NodeState;
 use crate::register::Register;
@@ -94,7 +94,6 @@ pub struct PeerConfig {
     pub source: Arc<str>,
     /// The digests of the peer's configuration and files, which the caller must verify.
     pub digests: Digests,
-    pub log: LogFormat,
     /// The digests of the peer's offer.
     pub offered: Option<Digests>,
     /// Whether this node's file is a later edit than that configuration.
@@ -401,7 +400,7 @@ impl Rollout {
                     None => {}
                 }
                 let theirs =
-                    peers[peer].heartbeat().and_then(|beat| beat.fields?.version.in_effect());
+                    peers[peer].heartbeat().and_then(|beat| beat.fields.version.in_effect());
                 let is_ahead = theirs.is_some() && self.history.version().in_effect() > theirs;
                 if attempt.source.is_some() && !(is_ahead && elapsed_us < CATCH_UP_US) {
                     attempt.outcome = Some(Ok(()));
@@ -430,11 +429,10 @@ impl Rollout {
         (self.attempt.stage, self.attempt.since_us) = (stage, now_us);
         self.ticket.0 += 1;
         let beat = goal.source().and_then(|peer| first.peers()[peer].heartbeat());
-        let generation = beat.and_then(|beat| beat.fields?.version.in_effect());
+        let generation = beat.and_then(|beat| beat.fields.version.in_effect());
         let peer_config = beat.zip(self.attempt.source.clone()).map(|(beat, source)| PeerConfig {
             source,
             digests: goal.digests(),
-            log: beat.log_format(),
             offered: beat.offered,
             is_older_than_file: self.history.file_generation()
                 > generation.unwrap_or(self.history.version().generation),

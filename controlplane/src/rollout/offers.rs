@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 use contract::{MAX_GROUPS, MAX_PEERS, PeerIndex};
 
 use super::history::History;
-use crate::identity::{Digests, LegacyManifests, number_of};
+use crate::identity::{Digests, number_of};
 use crate::manifest::Manifest;
 use crate::member::Standing;
 use crate::message::Heartbeat;
@@ -28,8 +28,6 @@ pub struct Offer {
     pub config: Manifest,
     /// See [`Identity::content`](crate::Identity::content).
     pub content: Manifest,
-    /// See [`Identity::older`](crate::Identity::older).
-    pub older: Vec<LegacyManifests>,
     /// See [`Identity::source`](crate::Identity::source).
     pub source: Option<Manifest>,
     /// Whether the log cannot carry the change.
@@ -44,11 +42,9 @@ impl Offer {
     /// Creates an offer that the log can carry.
     #[must_use]
     pub fn new(config: Manifest, content: Manifest) -> Offer {
-        let older = Vec::new();
         Offer {
             config,
             content,
-            older,
             source: None,
             needs_switchover: false,
             needs_restart: false,
@@ -75,7 +71,7 @@ impl Offer {
     }
 
     pub(super) fn was_abandoned_by(&self, peer: &Peer) -> bool {
-        peer.heartbeat().and_then(|beat| beat.fields?.abandoned) == Some(self.number())
+        peer.heartbeat().and_then(|beat| beat.fields.abandoned) == Some(self.number())
     }
 }
 

@@ -16,9 +16,10 @@ use crate::peers::Peer;
 const OUTDATED: &str = "this file is older than the configuration in effect; update it";
 
 /// Each text names the cause, and the command that resolves it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "state", content = "reason", rename_all = "snake_case")]
 pub enum Outcome {
+    #[default]
     InEffect,
     /// The file takes effect as soon as the running peers have loaded it too.
     Waiting(String),
@@ -199,9 +200,6 @@ impl Cluster<'_> {
 
         let primary_faults = match self.primary() {
             _ if self.first.state == NodeState::Primary => self.first.faults,
-            Some((name, beat)) if !self.first.peers.can_exchange_source(beat) => {
-                return Err(explain(older(name)));
-            }
             Some((_, beat)) if beat.digests() != offer.digests() => beat.faults(),
             // The switchover is complete, or no node has connections to pass on.
             _ => return Ok(None),
@@ -228,8 +226,6 @@ impl Cluster<'_> {
 
             if beat.drained && peer.restart_stage(self.now_us) == RestartStage::None {
                 obstacles.push(drained(name));
-            } else if !self.first.peers.can_exchange_source(beat) {
-                obstacles.push(older(name));
             } else if beat.digests() != offer.digests()
                 && !is_fit_successor(beat.faults(), primary_faults)
             {
@@ -257,10 +253,6 @@ impl Cluster<'_> {
 
 fn drained(name: NodeName) -> String {
     format!("{name} is drained; run `holdfast undrain` on {name}")
-}
-
-fn older(name: NodeName) -> String {
-    format!("{name} runs an older release; upgrade it, and run `systemctl restart holdfast` there")
 }
 
 fn unfit(name: NodeName) -> String {

@@ -42,7 +42,7 @@ pub(super) struct Conflicts([Option<([Digests; 2], OfferMismatch)>; MAX_PEERS]);
 /// Returns a peer's offer if it conflicts with `ours`. An outdated file is not a conflict, since it is going to be edited.
 fn conflicting(ours: &Entry, peers: &Peers, index: PeerIndex) -> Option<Digests> {
     let beat = peers[index].heartbeat().filter(|beat| !ours.offer.is_held_by(beat))?;
-    beat.offered.filter(|_| beat.fields.is_none_or(|fields| fields.file != FileState::Outdated))
+    beat.offered.filter(|_| beat.fields.file != FileState::Outdated)
 }
 
 impl Conflicts {

@@ -69,7 +69,7 @@ impl Rollout {
         });
 
         status.configuration = Some(format_number(group.peers.identity().digests()));
-        status.outcome = Some(view.outcome);
+        status.outcome = view.outcome;
         status.file = self.file_state(first);
         status.reload_error = self.reload_error.clone().or_else(|| self.offers.failure.clone());
         status.drained = self.drain.is_some();

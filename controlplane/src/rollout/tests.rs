@@ -2,11 +2,11 @@
 
 mod outcomes;
 
-use contract::{PeerIndex, Report, Role, Transfer};
+use contract::{Report, Role, Transfer};
 
 use super::*;
 use crate::events::Difference;
-use crate::identity::{Identity, LegacyManifests};
+use crate::identity::Identity;
 use crate::manifest::{Manifest, difference};
 use crate::member::tests::world::{World, identity};
 use crate::member::tests::{CONFIRMED, OPEN};
@@ -27,7 +27,7 @@ fn stamp(config: &str, changed_ms: u64) -> FileStamp {
 
 fn running(side: usize, incarnation: u64, config: &str) -> Identity {
     let Offer { config, source, .. } = offer(config);
-    Identity { log_version: 7, config, source, ..identity(["a", "b"][side], incarnation) }
+    Identity { config, source, ..identity(["a", "b"][side], incarnation) }
 }
 
 /// Starts a node as the daemon does, with the history that it had when it last ran.
@@ -148,24 +148,6 @@ fn offer_keeps_waiting_for_a_node_that_has_left_until_it_is_forced() {
     pair.reports[1].transfer = Transfer::Settled;
     pair.run_ms(3_000);
     assert_eq!(pair.role(0), Role::Backup);
-}
-
-#[test]
-fn offer_is_not_sent_to_previous_release() {
-    let older = LegacyManifests {
-        log: crate::LogFormat::last_of(1),
-        config: Manifest::new("service[web].port = 80\nshards = 4\n"),
-        content: Manifest::new("c0ffee 12 index.html\n"),
-    };
-    let mut new = identity("a", 1);
-    (new.log_version, new.older) = (2, vec![older]);
-    let mut pair = World::pair(Some(new), Some(identity("b", 2)));
-    read(&mut pair, 0, "new\n");
-    // The previous release would reject a heartbeat with an unknown field, and `World` panics on rejections.
-    pair.run_ms(100);
-    assert!(pair.status(1).peers[0].link.heard);
-    let heartbeat = pair.member(1).members[0].peers()[PeerIndex(0)].heartbeat().unwrap();
-    assert_eq!(heartbeat.offered, None);
 }
 
 /// Returns a pair in which node b has restarted with node a's offer, and waits for the switchover.

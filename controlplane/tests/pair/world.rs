@@ -246,7 +246,6 @@ impl World {
             link_version: 1,
             snapshot_version: 1,
             workers: self.workers[side as usize],
-            older: Vec::new(),
         };
         let register = match (&mut self.store, &mut self.fences) {
             (Some(store), _) => AnyRegister::Quorum(store.start_node(side as usize)),

@@ -296,11 +296,6 @@ impl Content {
     pub fn manifest(&self) -> impl Iterator<Item = String> + '_ {
         self.entries.iter().map(manifest_line)
     }
-
-    /// Returns the manifest without [appended](SourceFile::appended) files, for comparison with older releases.
-    pub fn older_manifest(&self) -> impl Iterator<Item = String> + '_ {
-        self.entries.iter().filter(|entry| !entry.source.appended).map(manifest_line)
-    }
 }
 
 /// Returns the directories that contain reachable files, each represented by one of those files.

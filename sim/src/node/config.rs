@@ -47,7 +47,6 @@ pub(super) fn identity(
         link_version: frame::VERSION.into(),
         snapshot_version: SNAPSHOT_VERSION,
         workers: machine.workers,
-        older: Default::default(),
     }
 }
 

@@ -7,10 +7,7 @@ use config::{Cidr, NodeConfig};
 use host::Topology;
 
 use super::devices::{self, Device};
-use super::{
-    cluster_tables, is_reserved, register_table, shared_core_timeout_ms,
-    source_for, vip,
-};
+use super::{cluster_tables, is_reserved, register_table, shared_core_timeout_ms, source_for, vip};
 use crate::cli::InitArgs;
 use crate::machine::{self, cores, system::System};
 

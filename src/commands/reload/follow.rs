@@ -9,7 +9,7 @@ use admin::{AdminClient, ReloadReport, Status};
 use anyhow::bail;
 use controlplane::{MemberStatus, Outcome, fields::FileState, status::PeerStatus};
 
-use super::{mismatches, needs_switchover, outcome_of};
+use super::{mismatches, needs_switchover};
 use crate::commands::status;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -26,20 +26,11 @@ pub fn follow(
 ) -> anyhow::Result<()> {
     let timeout = wait.unwrap_or(DEFAULT_TIMEOUT);
     let began = Instant::now();
-    let mut was_agreed = outcome_of(report) == Outcome::Applying;
+    let mut was_agreed = report.outcome == Outcome::Applying;
     let mut on_track_at = began;
 
     while began.elapsed() <= timeout {
-        let status = match client.status() {
-            Ok(status) => status,
-            // An older node has no socket while it restarts.
-            Err(_) if report.configuration.is_none() && needs_switchover(report) => {
-                thread::sleep(POLL_INTERVAL);
-                continue;
-            }
-            Err(error) => return Err(status::failure(&error).into()),
-        };
-
+        let status = client.status().map_err(|error| status::failure(&error))?;
         let outcome = current_outcome(report, &status)?;
         was_agreed |= outcome == Outcome::Applying;
         match outcome {
@@ -47,7 +38,7 @@ pub fn follow(
             Outcome::Waiting(_) if !was_agreed => on_track_at = Instant::now(),
             Outcome::Waiting(_) | Outcome::Blocked(_) if on_track_at.elapsed() < SETBACK_TIME => {}
             Outcome::Blocked(reason) => bail!("cannot apply the new configuration: {reason}"),
-            Outcome::Waiting(reason) if wait.is_some() || status.member.outcome.is_none() => {
+            Outcome::Waiting(reason) if wait.is_some() => {
                 bail!("the change was abandoned, because a peer no longer has it: {reason}");
             }
             Outcome::Waiting(_) | Outcome::InEffect => {
@@ -70,7 +61,7 @@ pub fn follow(
 fn conclude(report: &mut ReloadReport, outcome: Outcome, member: MemberStatus) {
     report.holds = outcome == Outcome::InEffect;
     report.outdated = !report.holds && member.file == FileState::Outdated;
-    report.outcome = Some(outcome);
+    report.outcome = outcome;
 
     let pending = member.reload.filter(|_| !report.holds).unwrap_or_default();
     report.waits_for = [pending.waits_for, pending.differs_from].concat();
@@ -80,25 +71,23 @@ fn conclude(report: &mut ReloadReport, outcome: Outcome, member: MemberStatus) {
 /// Returns the outcome of the change in `report`. One that needs restarts is complete when all nodes are back.
 fn current_outcome(report: &ReloadReport, status: &Status) -> anyhow::Result<Outcome> {
     let member = &status.member;
-    let runs_it = |member: &MemberStatus| match &report.configuration {
-        Some(_) => member.configuration == report.configuration,
-        None => member.reload.is_none(),
-    };
+    let is_loaded =
+        |configuration: &Option<String>| configuration.as_ref() == Some(&report.configuration);
 
-    if !status.members().all(runs_it) {
-        if member.reload.as_ref().is_none_or(|next| next.configuration != report.configuration) {
+    if !status.members().all(|member| is_loaded(&member.configuration)) {
+        if member.reload.as_ref().is_none_or(|next| !is_loaded(&next.configuration)) {
             bail!(
                 "the change did not take effect, because another reload has replaced or undone it"
             );
         }
         // The other groups follow the first one.
-        let outcome = Some(member.file_outcome()).filter(|outcome| *outcome != Outcome::InEffect);
+        let outcome = Some(member.outcome.clone()).filter(|outcome| *outcome != Outcome::InEffect);
         return Ok(outcome.unwrap_or(Outcome::Applying));
     }
 
     // If another change is pending, the node reports the outcome of that one.
-    if member.reload.is_none() && member.file_outcome() != Outcome::InEffect {
-        return Ok(member.file_outcome());
+    if member.reload.is_none() && member.outcome != Outcome::InEffect {
+        return Ok(member.outcome.clone());
     }
 
     let is_changing = |peer: &PeerStatus| {
@@ -106,9 +95,8 @@ fn current_outcome(report: &ReloadReport, status: &Status) -> anyhow::Result<Out
         peer.restarting || peer.is_reachable() && is_behind
     };
     let can_rejoin = |peer: &PeerStatus| peer.is_reachable() && !peer.drained;
-    let is_rejoining = !status::is_healthy(status)
-        && !member.drained
-        && member.peers.iter().any(|peer| can_rejoin(peer) || member.outcome.is_none());
+    let is_rejoining =
+        !status::is_healthy(status) && !member.drained && member.peers.iter().any(can_rejoin);
     let awaits_restarts =
         needs_switchover(report) && (is_rejoining || member.peers.iter().any(is_changing));
     Ok(if awaits_restarts { Outcome::Applying } else { Outcome::InEffect })
@@ -122,10 +110,13 @@ mod tests {
 
     #[test]
     fn outcome_is_that_of_the_change_that_was_loaded() {
-        let report = ReloadReport { configuration: Some("new".into()), ..ReloadReport::default() };
+        let report = ReloadReport { configuration: "new".into(), ..ReloadReport::default() };
         let outcome = |running: &str, pending: Option<&str>| {
             let mut status = status::testing::primary();
             status.member.configuration = Some(running.into());
+            if pending.is_some() {
+                status.member.outcome = Outcome::waiting_for(&["b".into()], false);
+            }
             status.member.reload = pending.map(|pending| ReloadStatus {
                 configuration: Some(pending.into()),
                 waits_for: vec!["b".into()],

@@ -42,7 +42,7 @@ pub fn reload(args: &ReloadArgs) -> anyhow::Result<ExitCode> {
     let mut report = client.reload(args.force).map_err(failure)?;
     warnings::print(&report.warnings);
 
-    let is_open = match outcome_of(&report) {
+    let is_open = match report.outcome {
         Outcome::Applying => true,
         Outcome::Waiting(_) => timeout.is_some(),
         Outcome::InEffect | Outcome::Blocked(_) => false,
@@ -54,21 +54,8 @@ pub fn reload(args: &ReloadArgs) -> anyhow::Result<ExitCode> {
 
     let text = if args.json { serde_json::to_string(&report)? + "\n" } else { describe(&report) };
     io::stdout().write_all(text.as_bytes())?;
-    let is_blocked = matches!(report.outcome, Some(Outcome::Blocked(_)));
+    let is_blocked = matches!(report.outcome, Outcome::Blocked(_));
     Ok(if is_blocked { exit::PROBLEM.into() } else { ExitCode::SUCCESS })
-}
-
-/// During an upgrade, the node runs an older release than this command, and reports no outcome.
-fn outcome_of(report: &ReloadReport) -> Outcome {
-    let mut awaited = report.waits_for.clone();
-    awaited.extend(report.differs.iter().map(|mismatch| mismatch.node.clone()));
-
-    match &report.outcome {
-        Some(outcome) => outcome.clone(),
-        None if report.holds => Outcome::InEffect,
-        None if awaited.is_empty() => Outcome::Applying,
-        None => Outcome::waiting_for(&awaited, report.outdated),
-    }
 }
 
 fn failure(error: AdminError) -> anyhow::Error {
@@ -98,8 +85,8 @@ fn preview(client: &AdminClient, json: bool) -> anyhow::Result<ExitCode> {
     match (refusal, outcome) {
         (Some(_), _) if keys.iter().any(is_explained) => text += "a reload would be refused\n",
         (Some(refusal), _) => text += &format!("a reload would be refused: {refusal}\n"),
-        (_, Some(Outcome::Blocked(reason))) => text += &format!("a reload would fail: {reason}\n"),
-        (_, Some(Outcome::Waiting(reason))) => {
+        (_, Outcome::Blocked(reason)) => text += &format!("a reload would fail: {reason}\n"),
+        (_, Outcome::Waiting(reason)) => {
             text += &format!("a reload would not apply it yet: {reason}\n");
         }
         _ if text.is_empty() => text += "no changes\n",
@@ -108,7 +95,7 @@ fn preview(client: &AdminClient, json: bool) -> anyhow::Result<ExitCode> {
 
     let text = if json { serde_json::to_string(&preview)? + "\n" } else { text };
     io::stdout().write_all(text.as_bytes())?;
-    let would_fail = refusal.is_some() || matches!(outcome, Some(Outcome::Blocked(_)));
+    let would_fail = refusal.is_some() || matches!(outcome, Outcome::Blocked(_));
     Ok(if would_fail { exit::PROBLEM.into() } else { ExitCode::SUCCESS })
 }
 
@@ -135,7 +122,7 @@ pub fn describe(report: &ReloadReport) -> String {
         text += if edits.is_empty() { changes } else { edits };
     }
 
-    let conclusion = match outcome_of(report) {
+    let conclusion = match &report.outcome {
         Outcome::InEffect if text.is_empty() => {
             "no changes: this configuration is already in effect".into()
         }
@@ -173,10 +160,11 @@ mod tests {
         let changes = "- a = 1\n+ a = 2\n".to_owned();
         let done = ReloadReport { holds: true, changes, ..ReloadReport::default() };
         assert!(describe(&done).ends_with("+ a = 2\nthe changes now apply to new connections\n"));
-        let waits = ReloadReport { holds: false, waits_for: vec!["b".into()], ..done.clone() };
+        let outcome = Outcome::waiting_for(&["b".into()], false);
+        let waits = ReloadReport { holds: false, outcome, ..done };
         assert!(describe(&waits).contains("waiting for b to load the same configuration"));
         let refusal = ReloadMismatch { node: "b".into(), diff: "- a = 2\n+ a = 3\n".into() };
-        let differs = ReloadReport { holds: false, differs: vec![refusal], ..done };
+        let differs = ReloadReport { differs: vec![refusal], ..waits };
         assert!(describe(&differs).ends_with("(- this node, + peer):\n- a = 2\n+ a = 3\n"));
         let same = ReloadReport { holds: true, ..ReloadReport::default() };
         assert_eq!(describe(&same), "no changes: this configuration is already in effect\n");

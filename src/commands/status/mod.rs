@@ -63,7 +63,7 @@ pub fn status(args: &StatusArgs) -> anyhow::Result<ExitCode> {
 /// that is blocked without leaving the connections unprotected.
 fn check(member: MemberStatus) -> Option<String> {
     if member.is_protected() {
-        let Outcome::Blocked(reason) = member.outcome? else { return None };
+        let Outcome::Blocked(reason) = member.outcome else { return None };
         return Some(format!("this node's file is not in effect: {reason}"));
     }
 

@@ -32,7 +32,7 @@ pub fn lines(member: &MemberStatus) -> Vec<String> {
 
 fn own_file(member: &MemberStatus) -> Option<String> {
     let reload = member.reload.clone().unwrap_or_default();
-    let state = match member.file_outcome() {
+    let state = match member.outcome.clone() {
         Outcome::InEffect | Outcome::Applying if member.reload.is_none() => return None,
         Outcome::InEffect | Outcome::Applying => "about to take effect".into(),
         Outcome::Waiting(reason) | Outcome::Blocked(reason)

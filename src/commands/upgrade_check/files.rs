@@ -66,28 +66,15 @@ pub fn examine(
         findings.unchecked.push("the features of the newer release; use its upgrade-check".into());
     }
 
-    // Releases may format a manifest differently, so each is compared with what this release
-    // expects for its log version.
-    let older = config.older(&content);
-    let expected_from = |log: u16| {
-        let manifests = older
-            .iter()
-            .find(|manifests| controlplane::LogFormat::last_of(log) <= manifests.log)?;
-        Some(format!("{}{}", manifests.config.text(), manifests.content.text()))
-    };
-    if let Some(expected) = expected_from(other_log)
-        && let Some(actual) = other_manifest
-    {
+    let expected = [config.manifest(), config::content_manifest(&content)];
+    let expected = format!("{}{}", expected[0].text(), expected[1].text());
+    if let Some(actual) = other_manifest {
         findings.obstacles.extend(mismatch(&expected, &actual));
     }
-    if let Some(expected) = expected_from(running_log) {
-        match running_manifest(process.as_deref(), &file) {
-            Ok(running) => findings.obstacles.extend(mismatch(&running, &expected)),
-            Err(error) => {
-                findings
-                    .unchecked
-                    .push(format!("how the running release reads the file:\n{error:#}"));
-            }
+    match running_manifest(process.as_deref(), &file) {
+        Ok(running) => findings.obstacles.extend(mismatch(&running, &expected)),
+        Err(error) => {
+            findings.unchecked.push(format!("how the running release reads the file:\n{error:#}"));
         }
     }
 }

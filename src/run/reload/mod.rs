@@ -295,13 +295,7 @@ impl ConfigStore {
         self.offer(proposal, current, node, origin)?;
         let report = wait(node, (!changes.is_empty()).then_some(number), needs_switchover)?;
         self.sweep_later();
-        Ok(ReloadReport {
-            changes,
-            edits,
-            keys,
-            configuration: Some(format!("{number:016x}")),
-            ..report
-        })
+        Ok(ReloadReport { changes, edits, keys, configuration: format!("{number:016x}"), ..report })
     }
 
     /// Reports what a reload would do.
@@ -324,7 +318,7 @@ impl ConfigStore {
         let outcome =
             node.control(move |control, now_us| control.node.preview_reload(now_us, offer, stamp))?;
         Ok(ReloadPreview {
-            outcome: Some(outcome),
+            outcome,
             keys: key_changes(&proposal.changes),
             refusal: proposal.offer.refusal,
             has_new_files: !Arc::ptr_eq(&proposal.content, &current.content),

@@ -96,7 +96,7 @@ pub fn wait(
         };
         if is_final || began.elapsed() > timeout {
             return Ok(ReloadReport {
-                outcome: Some(outcome),
+                outcome,
                 holds: is_applied,
                 waits_for: view.waits_for.iter().map(ToString::to_string).collect(),
                 differs: view.differs.iter().map(mismatch).collect(),

@@ -2,12 +2,6 @@
 
 use super::world::{World, identity};
 
-fn pair(log_versions: [u16; 2]) -> World {
-    let (mut a, mut b) = (identity("a", 1), identity("b", 2));
-    [a.log_version, b.log_version] = log_versions;
-    World::pair(Some(a), Some(b))
-}
-
 /// Sets each node's digest, and returns whether each node then reports a difference.
 fn differs(pair: &mut World, digests: [u64; 2]) -> Vec<bool> {
     for (member, digest) in pair.members.iter_mut().flatten().zip(digests) {
@@ -20,14 +14,9 @@ fn differs(pair: &mut World, digests: [u64; 2]) -> Vec<bool> {
 
 #[test]
 fn both_nodes_report_a_difference_while_it_lasts() {
-    let mut pair = pair([7, 7]);
+    let mut pair = World::pair(Some(identity("a", 1)), Some(identity("b", 2)));
     assert_eq!(differs(&mut pair, [2, 1]), [true; 2]);
     assert_eq!(differs(&mut pair, [2, 2]), [false; 2]);
     pair.members[1] = None;
     assert_eq!(differs(&mut pair, [3, 2]), [false]);
-}
-
-#[test]
-fn the_digest_is_not_sent_to_older_releases() {
-    assert_eq!(differs(&mut pair([7, 6]), [2, 1]), [true, false]);
 }

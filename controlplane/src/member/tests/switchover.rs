@@ -1,7 +1,6 @@
 //! Tests for operator commands: switchover, drain and upgrade.
 
 use super::*;
-use crate::identity::LegacyManifests;
 
 #[test]
 fn switchover_quiesces_and_keeps_both_nodes_in_sync() {
@@ -274,24 +273,11 @@ fn restored_successor_keeps_state_while_primary_is_silent() {
 }
 
 #[test]
-fn mixed_releases_compare_older_defaults() {
-    let a = identity("a", 1);
-    let newer = Identity {
-        log_version: 2,
-        config: Manifest::new("timeout = 2\n"),
-        content: Manifest::new("other pages\n"),
-        ..identity("b", 2)
-    };
-    let older =
-        LegacyManifests { log: crate::LogFormat::last_of(1), config: a.config, content: a.content };
-    let mut pair = upgraded_to(Identity { older: vec![older], ..newer.clone() });
-    let differs = |e: &Event| {
-        matches!(e, Event::Refused { what: Difference::Config | Difference::Content, .. })
-    };
-    assert!(!pair.happened(1, differs));
-    assert_eq!(pair.command(0, &SWITCHOVER), Ok(Accepted::Began { attempt: 1 }));
-    let mut pair = upgraded_to(newer);
-    assert!(pair.happened(1, differs) && pair.command(0, &SWITCHOVER).is_err());
+fn other_release_with_another_configuration_is_refused() {
+    let config = Manifest::new("timeout = 2\n");
+    let mut pair = upgraded_to(Identity { log_version: 2, config, ..identity("b", 2) });
+    assert!(pair.happened(1, |e| matches!(e, Event::Refused { what: Difference::Config, .. })));
+    assert!(pair.command(0, &SWITCHOVER).is_err());
 }
 
 #[test]

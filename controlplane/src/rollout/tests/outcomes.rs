@@ -3,7 +3,7 @@
 use super::*;
 
 fn outcome(pair: &World, side: usize) -> Outcome {
-    pair.status(side).outcome.unwrap()
+    pair.status(side).outcome
 }
 
 /// Reloads a file, and checks that the preview has predicted the outcome.

@@ -324,7 +324,6 @@ impl World {
             link_version: 1,
             snapshot_version: 1,
             workers,
-            older: Vec::new(),
         };
         let settings = MemberConfig {
             heartbeat_us: HEARTBEAT_US,
