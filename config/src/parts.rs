@@ -32,7 +32,7 @@ const WITHDRAWAL_US: u64 = 1_000_000;
 struct Compared<'a> {
     cluster: &'a Cluster,
     register: Common,
-    /// The buffer keys that are set to what was once their default. Their values do not show that they are set.
+    /// The buffer keys that are set to the value that otherwise stands for an automatic size.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     fixed_buffers: Vec<String>,
 }

@@ -192,7 +192,7 @@ impl Fields {
         field(RESTART, &[&[self.restart as u8]]);
         field(REVISION, &[&[REQUIRED_REVISION]]);
 
-        // Release 0.5.0 tests the services and clients with other addresses, so their places stay empty.
+        // The first and fourth positions are unused, but they determine the offsets of the others.
         let [services, backends, mtu, checks, register, networks] = self.fitness.outcomes;
         let empty = Outcomes::default();
         let masks = [empty, backends, mtu, empty, checks, register, networks]

@@ -1,7 +1,7 @@
 //! Decides how long `holdfast drain --wait` keeps trying while no peer can take over.
 //!
 //! A supervisor stops the node as soon as that command ends, so it must not give up while a peer is on its way. It
-//! depends only on the node's status, because during an upgrade the node runs an older release than the command.
+//! depends only on the node's status, because during an upgrade the node and the command belong to different releases.
 
 use crate::node_state::NodeState;
 use crate::role_command::ErrorCode;

@@ -36,7 +36,7 @@ pub fn switchover(args: &SwitchoverArgs) -> anyhow::Result<ExitCode> {
     let client = AdminClient::new(&node_socket::for_node(&args.node)?);
     let timeout = args.wait.timeout()?;
     let status = client.status().map_err(|error| status::failure(&error))?;
-    // Validate the group here, because a node running an older release would ignore it.
+    // Validate the group here, because an unknown one would select nothing and so switch over all groups.
     let count = status.members().count();
     if let Some(group) = args.group.filter(|group| usize::from(*group) >= count) {
         bail!(Failure::usage(RequestError::unknown_group(group, count).to_string()));

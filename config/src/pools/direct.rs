@@ -147,7 +147,7 @@ fn shared_backends(cluster: &Cluster, check: &mut Checker) {
             );
             let hint = "set forward = \"direct\" here too, or set source to a further address in cluster.vip that no \
                         direct service uses, and source_only = true";
-            // Earlier releases start with such a pool.
+            // A stored file may have such a pool, and its other pools work.
             check.fail_nonfatal(&format!("cluster.pool[{index}].source"), message, hint);
         }
     }
@@ -191,7 +191,7 @@ fn backends(pool: &PoolSettings, key: &str, (node, vips): (&Node, &[Cidr]), chec
             format!("{ip} is in another network, so packets addressed to the VIP cannot reach it");
         let hint = "use a backend on the service LAN, or set forward = true";
         if vips.iter().any(contains_backend) {
-            // Earlier releases start with such a backend.
+            // A stored file may have such a backend, and its other backends work.
             check.fail_nonfatal(&key, message, "add a [[node.network]] for the backend's subnet");
         } else {
             check.fail(&key, message, hint);

@@ -115,8 +115,8 @@ pub fn load(
     Ok(Content::new(files)?)
 }
 
-/// Returns the directory listings for `root`. The previous release includes hidden files in its listings, so those
-/// listings are kept as hidden files to preserve the file IDs.
+/// Returns the directory listings for `root`. The listings that include hidden files are loaded as hidden files
+/// themselves, because the content manifest and the file IDs in a snapshot of 0.7.0 depend on them.
 fn directory_listings(root: &str, files: &[&SourceFile]) -> Vec<SourceFile> {
     let files = || files.iter().copied();
     let all = listings(root, files());

@@ -29,7 +29,7 @@ pub struct ServiceTls {
     pub min_version: Version,
     pub alpn: Vec<String>,
     pub requires_client_certificate: bool,
-    /// Omitted by default, because older releases lack the setting.
+    /// Omitted at its default, as in the manifest of the last release.
     #[serde(skip_serializing_if = "bool::clone")]
     pub session_tickets: bool,
 }

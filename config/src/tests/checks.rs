@@ -109,7 +109,7 @@ fn check_keys_are_validated_per_kind() {
     }
 }
 
-/// Nodes must agree on their checks. Without checks, the manifest must still match the previous release.
+/// Nodes must agree on their checks.
 #[test]
 fn nodes_compare_their_checks() {
     assert_eq!(lines(""), [""; 0]);
@@ -169,9 +169,9 @@ fn payload_is_a_byte_list_or_utf8_string() {
     assert_rejected(expect("7"), &["check_send", "a list of bytes such as [0x30, 0x0c]"]);
 }
 
-/// Nodes running the previous release compare these lines during an upgrade.
+/// Nodes compare these lines during an upgrade.
 #[test]
-fn check_manifest_matches_the_previous_release() {
+fn check_manifest_is_stable() {
     let common = |rest: &[&str]| {
         let all = ["every_us = 2000000", "fall = 3"].iter().chain(rest);
         let all = all.chain(&[

@@ -18,7 +18,6 @@ fn direct_pool_accepts_backends_on_the_lan() {
     assert!(!service.uses_cookies(), "a direct pool cannot relay a connection opened by a cookie");
 }
 
-/// The previous release does not know the `direct` setting.
 #[test]
 fn manifest_mentions_direct_only_for_direct_pools() {
     let backends = backend_table("pg1", "10.77.0.11:5432", "");

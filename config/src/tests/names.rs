@@ -106,7 +106,7 @@ fn host_name_may_expand_to_several_backends() {
     }
 }
 
-/// Nodes running the previous release compare the manifest during an upgrade.
+/// Nodes compare the manifest during an upgrade.
 #[test]
 fn single_backend_manifest_is_unchanged() {
     let text = |more| {

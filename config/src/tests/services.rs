@@ -71,9 +71,9 @@ fn service_has_one_port_a_range_or_a_list() {
     }
 }
 
-/// Nodes running the previous release compare the manifest during an upgrade.
+/// Nodes compare the manifest during an upgrade.
 #[test]
-fn manifest_is_unchanged_without_the_new_keys() {
+fn manifest_omits_the_optional_keys_at_their_defaults() {
     let basic = with_services(&service("a", "port = 7\nlog_connections = true")).unwrap();
     let text = basic.manifest();
     for word in ["ports", "service[a].vip", "log_skips_empty"] {

@@ -13,6 +13,8 @@ use controlplane::status::{MemberStatus, Versions};
 pub type Counters = BTreeMap<String, u64>;
 
 /// The complete status of a node at one point in time.
+///
+/// Many fields have defaults, because `drain` and `upgrade-check` must also read the status of another release.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Status {
     pub version: String,
@@ -59,7 +61,7 @@ pub struct Status {
     /// The register status as seen by this node. `None` for a pair without an external register.
     #[serde(default)]
     pub register: Option<RegisterStatus>,
-    /// The service LAN port, followed by the link ports and any further ports. Older nodes omit this field.
+    /// The service LAN port, followed by the link ports and any further ports.
     #[serde(default)]
     pub ports: Vec<PortStatus>,
     /// The networks other than the service LAN.
@@ -164,7 +166,7 @@ pub struct ConnectionCounts {
     pub half_open: u64,
     /// The value of `cluster.max_connections`.
     pub limit: u64,
-    /// The size of the tables, which have headroom above `limit`. Older releases report 0.
+    /// The size of the tables, which have headroom above `limit`.
     #[serde(default)]
     pub capacity: u64,
 }
@@ -186,7 +188,7 @@ pub struct ServiceStatus {
     pub name: String,
     /// The first port of the service.
     pub port: u16,
-    /// All ports of the service, and its addresses unless it listens on all VIPs. Older nodes omit this field.
+    /// All ports of the service, and its addresses unless it listens on all VIPs.
     #[serde(default)]
     pub listens: String,
     /// Open connections, excluding those in TIME-WAIT.
@@ -356,7 +358,7 @@ pub struct LinkStatus {
     pub gate_waiting: u64,
     /// Age of the oldest unconfirmed batch.
     pub unconfirmed_us: Option<u64>,
-    /// Link counters. Also includes `window_high_water` for compatibility with existing consumers.
+    /// Link counters. The gauges are repeated here, because scripts may read them from either field.
     pub counters: Counters,
     #[serde(default, skip_serializing_if = "Counters::is_empty")]
     pub gauges: Counters,
@@ -417,7 +419,7 @@ pub struct VotingStatus {
     pub term: u64,
     pub others: Vec<VoterStatus>,
     pub datagrams_refused: u64,
-    /// The format version of the voter's `register.state`. Older nodes omit this field.
+    /// The format version of the voter's `register.state`.
     #[serde(default)]
     pub state_version: u16,
     /// Why the register cannot recover by itself, and the remedy.
@@ -452,7 +454,7 @@ pub struct PortStatus {
     pub send_errors: u64,
     /// Driver-specific counters, under the driver's names. Zero values are omitted.
     pub counters: Counters,
-    /// The DPDK driver, or `packet_socket`. Older nodes omit this field.
+    /// The DPDK driver, or `packet_socket`.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub driver: String,
     /// The members of a bond.
@@ -486,8 +488,8 @@ pub struct WorkerStatus {
     pub core: Option<u32>,
     pub shards: Vec<u16>,
     pub connections: u64,
-    /// Worker counters. The TCP counters are replicated, so a backup reports the primary's values. Also includes
-    /// `neighbours` for compatibility with existing consumers.
+    /// Worker counters. The TCP counters are replicated, so a backup reports the primary's values. The gauges are
+    /// repeated here, because scripts may read them from either field.
     pub counters: Counters,
     #[serde(default, skip_serializing_if = "Counters::is_empty")]
     pub gauges: Counters,

@@ -59,7 +59,7 @@ pub fn set_detours(plan: &Plan, detours: BTreeSet<Detour>) -> anyhow::Result<()>
     update_with(false, |changes| changes.detours.set(plan, detours)).map(drop)
 }
 
-/// Returns whether the host still has a node's detours. The agent of an older release drops them from the record.
+/// Returns whether the host still has a node's detours. They are lost if the record is deleted or unreadable.
 #[must_use]
 pub fn has_detours(plan: &Plan) -> bool {
     record::recorded().detours.of(plan).next().is_some()

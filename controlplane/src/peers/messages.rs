@@ -247,7 +247,7 @@ impl Peers {
     /// Queues a command for the primary. Returns false if it is too long, or no reachable primary runs this release.
     pub fn send_command(&mut self, now_us: u64, text: Vec<u8>) -> bool {
         let primaries = self.reachable(now_us).filter(|(_, beat)| beat.state == NodeState::Primary);
-        // The previous release would log this message as an intrusion.
+        // The text of a command has no version of its own, so another release could misread it.
         let primary = primaries.max_by_key(|(_, beat)| beat.view.epoch).filter(|(_, beat)| {
             beat.log_version == self.identity.log_version && text.len() <= CHUNK_BYTES
         });

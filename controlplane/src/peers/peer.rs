@@ -272,7 +272,8 @@ impl Peer {
         self.heartbeat().is_some_and(|beat| beat.fields.fitness.lacks_register())
     }
 
-    /// Returns the fitness tests that the peer failed when it was last seen. Older releases report only their LAN.
+    /// Returns the fitness tests that the peer failed when it was last seen. A lost carrier shows in the
+    /// heartbeat's LAN state before it shows in the tests.
     pub fn faults(&self) -> Faults {
         let Some(beat) = self.heartbeat() else { return Faults::default() };
         let faults = beat.faults();

@@ -121,7 +121,8 @@ impl History {
         (self.edit, self.runs_file) = (Some(generation), is_file);
     }
 
-    /// Records that the node runs a primary's configuration. An older release does not send its generation.
+    /// Records that the node runs a primary's configuration. `generation` is `None` if the primary has yet to
+    /// assign one.
     pub(super) fn follow(&mut self, generation: Option<u64>) {
         // The age of a file on a rebuilt machine is unknown, so it must not count as a new edit.
         if let Some(generation) = generation.filter(|_| self.is_empty() && !self.is_forced) {

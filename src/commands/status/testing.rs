@@ -27,7 +27,7 @@ pub fn primary() -> Status {
         }],
     });
     let status = json!({
-        "version": "0.1.0", "versions": versions, "cluster": "shop", "pid": 1, "now_us": 5,
+        "version": "0.7.0", "versions": versions, "cluster": "shop", "pid": 1, "now_us": 5,
         "uptime_us": 2_500_000, "member": member, "pools": [pool],
         "vips": [{ "address": "10.0.0.1", "mac": "02:00:00:00:00:01", "owned": true, "conflict": null }],
         "connections": ConnectionCounts::default(), "memory": MemoryStatus::default(),

@@ -67,9 +67,8 @@ fn successor_serves_after_old_primary_is_removed() {
     }
 }
 
-/// A primary running an older release omits itself from the view in a switchover by snapshot.
 #[test]
-fn successor_accepts_the_view_of_an_older_primary() {
+fn successor_accepts_a_view_without_the_old_primary() {
     let mut world = proposed_by_snapshots();
     world.members[A] = None;
     world.decided = world.decided.next(id(B, 2), &[]);
