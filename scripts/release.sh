@@ -1,20 +1,7 @@
-# The releases that upgrade tests and API checks use as baselines. Source it after lib.sh.
+# The release from which the tests upgrade. Source it after lib.sh.
 # shellcheck shell=bash
 
-LAST_RELEASE=${LAST_RELEASE:-890ecaaadd2eb45659bf10b7b4e5e80a5bb2b9d4}
-# The other releases that can be upgraded without losing connections. Tests refer to them by their first eight digits.
-# shellcheck disable=SC2034 # scripts/test uses it.
-OLDER_RELEASES=(
-    88ad61fcd329844c1ca63b303411bc697a904262
-    bcb1895151132c6057be379d564d394d0be5c4f9
-    d4b92067fd9c1e23b9038ec2ce9de70bb0e28761
-    fe83a0ca69a09a68a3ea3b2169a58427685ff64d
-)
-
-# The older releases compile only against DPDK 22.11.
-can_build_older_releases() {
-    [[ $(pkg-config --modversion libdpdk) == 22.11.* ]]
-}
+LAST_RELEASE=${LAST_RELEASE:-e892755e58470bc475771c09929387f75478b49b}
 
 # need_commit COMMIT: fetches the commit if this clone lacks it, which requires its full hash.
 need_commit() {

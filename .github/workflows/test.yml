@@ -47,7 +47,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
         with:
-          # The upgrade tests build earlier releases.
+          # The upgrade tests build the last release.
           fetch-depth: 0
           persist-credentials: false
       - name: Prepare the container
@@ -59,7 +59,7 @@ jobs:
         with:
           key: ${{ matrix.part }}
       # This step comes second so that it saves its files before the one above prunes the target directory.
-      - name: Cache the earlier releases and the tools
+      - name: Cache the last release and the tools
         uses: actions/cache@v4
         with:
           path: |

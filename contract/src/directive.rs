@@ -6,7 +6,7 @@ use crate::ids::{BatchNumber, Epoch, Incarnation, Link, MAX_PEERS, PeerIndex};
 
 /// The log format version. Nodes with different versions cannot follow each other's logs, and upgrade by snapshot. A
 /// release must raise it if it changes a record or its effect on a shard.
-pub const LOG_VERSION: u16 = 7;
+pub const LOG_VERSION: u16 = 8;
 
 /// Whether a primary holds its packets in the gate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

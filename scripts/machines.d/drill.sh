@@ -149,9 +149,9 @@ case_package() {
     both 'systemctl is-active holdfast && holdfast upgrade-check'
     served=$(server)
     for node in "$(other "$served")" "$served"; do
-        remote "$node" systemctl restart holdfast
-        until_true 60 "the pair to be in sync after restarting $node" in_sync
+        remote "$node" 'holdfast drain --wait=60 && systemctl restart holdfast'
     done
+    until_true 60 "the pair to be in sync after the upgrade" in_sync
     touch "$WORK/stop"
     check_clients "package upgrade"
     start_clients

@@ -9,7 +9,7 @@ SUITES=(
     "dependencies  the dependency policy"
     "counts        instruction counts of the packet path"
     "hosts         slow end-to-end tests of host mode, fitness and routed mode"
-    "upgrades      upgrades from every supported release, and rollbacks; needs Debian 12"
+    "upgrades      upgrades from the last release, and rollbacks to it"
     "scenarios     all other slow end-to-end tests"
     "drills        repeated failovers under load"
     "outages       lasting faults, compared with keepalived and conntrackd"
@@ -52,9 +52,6 @@ RECIPE_PACKAGES=(patroni python3-etcd python3-psycopg2 mariadb-server galera-4 r
 # prepare_suites FUNCTION…: reports a missing requirement now, instead of after hours of other tests.
 prepare_suites() {
     need_lab
-    if [[ $* == *suite_upgrades* ]] && ! can_build_older_releases; then
-        die "cannot run the suite 'upgrades': the older releases compile only against DPDK 22.11; use Debian 12"
-    fi
     if [[ $* == *suite_recipes* ]]; then
         (
             # shellcheck source=/dev/null
@@ -104,7 +101,6 @@ suite_hosts() {
 }
 
 suite_upgrades() {
-    local release
     # This binary stands in for a later release.
     step env HOLDFAST_LOG_VERSION=65535 cargo build --locked --workspace --bin holdfast
     cp "$BIN/holdfast" "$BIN/holdfast-other-log"
@@ -112,7 +108,6 @@ suite_upgrades() {
 
     # Upgrades under load need optimized binaries.
     step build_release "$LAST_RELEASE" 1 holdfast-last-release
-    for release in "${OLDER_RELEASES[@]}"; do step build_release "$release" 1 "holdfast-${release:0:8}"; done
     e2e_tests --ignored "${UPGRADE_TESTS[@]}"
 }
 

@@ -1,6 +1,6 @@
 //! The commands that change a cluster's roles, configuration, keys or release.
 
-use std::path::PathBuf;
+use std::{num::NonZeroU32, path::PathBuf};
 
 use clap::{Args, ValueEnum};
 use controlplane::NodeName;
@@ -107,14 +107,15 @@ pub struct UndrainArgs {
 /// Show what happens to connections when another release takes over
 ///
 /// Another binary or a peer may be compatible with the running node's log (clients are unaffected), only with its
-/// snapshots (clients wait for the state transfer), or with neither (connections are lost). The check covers the node's
-/// files and the features in use, so run it on every node. Always use the newer release's command: before a rollback,
-/// pass it the older binary.
+/// snapshots (clients wait for the state transfer), or with neither (connections are lost). The command estimates the
+/// pause, and checks the node's files, so run it on every node. Always use the newer release's command: before a
+/// rollback, pass it the older binary. Upgrades and rollbacks cannot skip a minor release.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   holdfast upgrade-check /usr/local/bin/holdfast-new
   holdfast upgrade-check --peer
+  holdfast upgrade-check --link-mbit 1000
   holdfast upgrade-check ./holdfast --json | jq -r .way
 
 Exits with 1 if connections would be lost.")]
@@ -127,6 +128,9 @@ pub struct UpgradeCheckArgs {
     /// Compare with the peer's release; if there are several peers, with one whose release differs
     #[arg(long, conflicts_with = "print")]
     pub peer: bool,
+    /// Speed of the path between the nodes in Mbit/s, for the estimate of the pause [default: that of this node's NIC]
+    #[arg(long, value_name = "MBIT", conflicts_with_all = ["peer", "print"])]
+    pub link_mbit: Option<NonZeroU32>,
     /// Print JSON
     #[arg(long)]
     pub json: bool,

@@ -350,7 +350,7 @@ struct Node {
     rollout: RolloutThread,
     marks: MarkThreads,
     probes: probes::Probes,
-    sweeper: SweeperThread,
+    sweeper: Option<SweeperThread>,
     metrics: Option<metrics::Metrics>,
     claims: Option<claim::Claims>,
     supervisor: Option<supervisor::Notifier>,
@@ -409,8 +409,8 @@ fn start(
     }
     let probes = probes::Probes::start(config, core.attachment.as_ref(), &sources, configs)
         .context("cannot start a probe thread")?;
-    let sweeper =
-        SweeperThread::start(&sources, configs).context("cannot start the detour thread")?;
+    let sweeper = config.node.host.as_ref().map(|_| SweeperThread::start(&sources, configs));
+    let sweeper = sweeper.transpose().context("cannot start the detour thread")?;
     let (resets, interrupter) = (nics.resets.clone(), signals.interrupter());
     let resets = resets::Resets::start(config, Arc::clone(&sources), resets, interrupter)
         .context("cannot start the thread that handles device resets")?;
@@ -612,7 +612,7 @@ impl Node {
         drop(self.sources);
         self.names.stop();
         self.probes.stop();
-        self.sweeper.stop();
+        self.sweeper.into_iter().for_each(SweeperThread::stop);
         self.metrics.into_iter().for_each(metrics::Metrics::stop);
         drop(self.supervisor);
         self.nics.stop();

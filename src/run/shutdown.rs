@@ -68,7 +68,8 @@ fn leave(node: &Sources, signals: &Signals, is_patient: bool) -> anyhow::Result<
             needed_at = Instant::now();
         }
         let is_transferring = members.iter().any(MemberStatus::is_transferring);
-        let is_in_time = (began.elapsed() < timeout || is_transferring) && needed_at.elapsed() < SHORT_TIMEOUT;
+        let is_in_time =
+            (began.elapsed() < timeout || is_transferring) && needed_at.elapsed() < SHORT_TIMEOUT;
         ensure!(is_in_time, "timed out after {} s", began.elapsed().as_secs());
     }
     Ok(())

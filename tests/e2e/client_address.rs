@@ -1,6 +1,6 @@
 //! Transparent pools and direct server return in host mode, as described in `docs/client-address.md`.
 
-mod site;
+pub mod site;
 
 use std::io::{Read, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,11 +14,11 @@ use crate::removed_backends::edit;
 use crate::upgrade::{SLOW_DETECTION, build, upgrade};
 use site::{DIRECT_PORT, Site, TRANSPARENT_PORT, add_host};
 
-const RELAYED: u16 = 1000;
+pub const RELAYED: u16 = 1000;
 /// The backend of this service has no port.
-const FORWARDED: u16 = TRANSPARENT_PORT;
+pub const FORWARDED: u16 = TRANSPARENT_PORT;
 const TLS: u16 = 1001;
-const RETURN_ROUTE: &str = "sport";
+pub const RETURN_ROUTE: &str = "sport";
 const LOOPBACK_VIP: &str = "dev lo";
 const NO_FAST_PATH: &str = r"s/^\[node\]/&\nfast_path = false/";
 
@@ -35,7 +35,7 @@ const VERSIONS: [Addresses; 2] = [
 ];
 
 /// Returns a service for each IP version.
-fn services(port: u16, backend_port: &str, service_keys: &str, pool_keys: &str) -> String {
+pub fn services(port: u16, backend_port: &str, service_keys: &str, pool_keys: &str) -> String {
     let service = |(index, Addresses { vip, backend, .. })| {
         Service::relay(&format!("s{port}-{index}"), port)
             .keys(&format!("vip = '{vip}'\n{service_keys}"))
@@ -46,7 +46,7 @@ fn services(port: u16, backend_port: &str, service_keys: &str, pool_keys: &str) 
     VERSIONS.into_iter().enumerate().map(service).collect()
 }
 
-fn transparent() -> String {
+pub fn transparent() -> String {
     let forwarded =
         services(FORWARDED, "", "", "transparent = true\nforward = true\ncheck_port = 9000");
     services(RELAYED, ":9000", "", "transparent = true")
@@ -57,7 +57,7 @@ fn direct() -> String {
     services(DIRECT_PORT, ":9001", "", "forward = 'direct'")
 }
 
-fn connect_all(site: &Site, ports: &[u16]) -> Vec<Connection> {
+pub fn connect_all(site: &Site, ports: &[u16]) -> Vec<Connection> {
     let mut all = Vec::new();
     for Addresses { vip, near, far, .. } in VERSIONS {
         for &port in ports {
@@ -69,7 +69,7 @@ fn connect_all(site: &Site, ports: &[u16]) -> Vec<Connection> {
 }
 
 /// Runs `fault` while the backend keeps sending. A client would reset a connection if one of these packets leaked.
-fn survive(connections: &[Connection], fault: impl FnOnce() + Send) {
+pub fn survive(connections: &[Connection], fault: impl FnOnce() + Send) {
     let mut sent = 0;
     std::thread::scope(|scope| {
         let fault = scope.spawn(fault);
@@ -170,21 +170,16 @@ fn direct_connections_survive_all_faults_on_strict_routers() {
 
 #[test]
 #[ignore = "slow: run with scripts/test --all"]
-fn connections_survive_an_upgrade_from_the_last_release() {
-    for (guide, services, ports) in [
-        (RETURN_ROUTE, transparent(), &[RELAYED, FORWARDED][..]),
-        (LOOPBACK_VIP, direct(), &[DIRECT_PORT]),
-    ] {
-        let (key, value) = SLOW_DETECTION;
-        let lab = up(&[]).set(key, value).with_binary(&build("last-release"));
-        let site = Site::new(lab).follow_guide(guide).serving(&services);
-        let mut connections = connect_all(&site, ports);
+fn direct_connections_survive_an_upgrade() {
+    let (key, value) = SLOW_DETECTION;
+    let lab = up(&[]).set(key, value).with_binary(&build("last-release"));
+    let site = Site::new(lab).follow_guide(LOOPBACK_VIP).serving(&direct());
+    let mut connections = connect_all(&site, &[DIRECT_PORT]);
 
-        survive(&connections, || upgrade(&site.lab, &[("LAB_EXTRA", &services), SLOW_DETECTION]));
-        connections.extend(connect_all(&site, ports));
-        site.lab.settle();
-        survive(&connections, || site.lab.fail_over_from("b"));
-    }
+    survive(&connections, || upgrade(&site.lab, &[("LAB_EXTRA", &direct()), SLOW_DETECTION]));
+    connections.extend(connect_all(&site, &[DIRECT_PORT]));
+    site.lab.settle();
+    survive(&connections, || site.lab.fail_over_from("b"));
 }
 
 #[test]
@@ -508,7 +503,7 @@ fn withdrawn_change_leaves_no_rules() {
 }
 
 /// Removes the backends while they have connections, and then replaces both nodes.
-fn outlive_the_configuration(lab: Lab, guide: &str, services: &str, ports: &[u16], obstacle: &str) {
+fn outlive_the_configuration(lab: Lab, guide: &str, services: &str, ports: &[u16]) {
     let mut site = Site::new(lab).follow_guide(guide).serving(services);
     let connections = connect_all(&site, ports);
 
@@ -527,12 +522,6 @@ fn outlive_the_configuration(lab: Lab, guide: &str, services: &str, ports: &[u16
         survive(&connections, || fail_and_rejoin(lab, Fault::Kill(node)));
     }
 
-    // Release 0.5.0 has the same format versions, but lists no features.
-    lab.write("older", "#!/bin/sh\nholdfast \"$@\" | sed 's/,\"features\":.*/}/'\n");
-    let check = "holdfast upgrade-check -c $LAB_DIR/b.toml ./older";
-    let verdict = lab.sh(&format!("chmod +x older; ! {check}"));
-    assert!(verdict.contains(&format!("obstacle: it cannot continue {obstacle}")), "{verdict}");
-
     // Unread data makes a client reset its connection, which leaves no TIME-WAIT state.
     for Connection { client, mut backend } in connections {
         backend.write_all(b"x").unwrap();
@@ -540,26 +529,21 @@ fn outlive_the_configuration(lab: Lab, guide: &str, services: &str, ports: &[u16
         drop(client);
         let _ended = backend.read(&mut [0]);
     }
-    wait_for("the rollback to be possible", 90, || lab.succeeds(check));
-    assert!(!lab.sh_on("b", "ip rule; ip -6 rule").contains("iif holdfast"));
+    wait_for("the rules to be removed", 90, || {
+        !lab.sh_on("b", "ip rule; ip -6 rule").contains("iif holdfast")
+    });
 }
 
 #[test]
 #[ignore = "takes 30 s"]
 fn transparent_connections_outlive_their_configuration() {
-    outlive_the_configuration(
-        up(&[]),
-        RETURN_ROUTE,
-        &transparent(),
-        &[RELAYED, FORWARDED],
-        "transparent",
-    );
+    outlive_the_configuration(up(&[]), RETURN_ROUTE, &transparent(), &[RELAYED, FORWARDED]);
 }
 
 #[test]
 #[ignore = "takes 30 s"]
 fn direct_connections_outlive_their_configuration() {
-    outlive_the_configuration(up(&[]), LOOPBACK_VIP, &direct(), &[DIRECT_PORT], "direct");
+    outlive_the_configuration(up(&[]), LOOPBACK_VIP, &direct(), &[DIRECT_PORT]);
 }
 
 #[test]
@@ -568,11 +552,5 @@ fn appliance_works_with_the_same_return_route() {
     let lab = Lab::up_with(&["--backend"])
         .with_slow_detection()
         .set("LAB_GATEWAY", "'10.77.0.10', 'fd77::10'");
-    outlive_the_configuration(
-        lab,
-        RETURN_ROUTE,
-        &transparent(),
-        &[RELAYED, FORWARDED],
-        "transparent",
-    );
+    outlive_the_configuration(lab, RETURN_ROUTE, &transparent(), &[RELAYED, FORWARDED]);
 }

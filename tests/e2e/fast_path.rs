@@ -9,8 +9,7 @@ use serde_json::Value;
 
 use crate::host::{HOST_STATE, up};
 use crate::troubleshooting::doctor;
-use crate::unit::restart_like_systemd;
-use crate::upgrade::{SLOW_DETECTION, build, restart_without_warnings};
+use crate::upgrade::{SLOW_DETECTION, build, restart_without_warnings, roll_back};
 
 const PATIENCE: Duration = Duration::from_secs(30);
 /// How long a test waits to conclude that data does not arrive.
@@ -330,19 +329,9 @@ fn doctor_warns_if_an_earlier_filter_takes_the_packets() {
 }
 
 #[test]
+#[ignore = "slow: run with scripts/test --all"]
 fn pair_with_two_workers_upgrades_and_rolls_back_under_load() {
-    upgrade_and_roll_back("last-release");
-}
-
-/// This release also has only one socket for the logs of both workers.
-#[test]
-#[ignore = "needs an older release"]
-fn pair_upgrades_from_and_rolls_back_to_a_release_without_the_fast_path() {
-    upgrade_and_roll_back("d4b92067");
-}
-
-fn upgrade_and_roll_back(release: &str) {
-    let old = build(release);
+    let old = build("last-release");
     let relayed = Service::relay("relayed", 1001).backend("x", "10.77.0.20:9000");
     let services = format!("{}{relayed}", service(1000, "10.77.0.20"));
     let settings = [SLOW_DETECTION, ("LAB_CORES", "0,1"), ("LAB_EXTRA", &services)];
@@ -364,12 +353,7 @@ fn upgrade_and_roll_back(release: &str) {
     wait_for("the connections to be offloaded", 20, || {
         state(&lab, lab.primary())["connections"] == 8
     });
-    for node in ["a", "b"] {
-        scenario.disturb(
-            |lab| drop(restart_like_systemd(lab, node, &old_settings)),
-            |lab| lab.node(node).in_sync,
-        );
-    }
+    scenario.disturb(|lab| roll_back(lab, &["a", "b"], &settings), |lab| lab.node("b").in_sync);
     scenario.verify();
     lab.run(&["stop"]);
     assert_eq!(lab.sh_on("a", HOST_STATE), before);

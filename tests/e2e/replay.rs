@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use crate::relay::relay;
-use crate::upgrade::{RELEASES, build, upgrade};
+use crate::upgrade::{build, upgrade};
 use harness::{Lab, VIP, count, wait_for};
 
 const BACKEND: &str = "10.77.0.10:9000";
@@ -89,17 +89,13 @@ fn identical_response_resumes_and_different_one_is_detected() {
 
 #[test]
 #[ignore = "slow: run with scripts/test --all"]
-fn replay_and_forwarding_survive_upgrade_from_each_release() {
-    RELEASES.into_iter().for_each(replay_and_forward_across_upgrade);
-}
-
-fn replay_and_forward_across_upgrade(release: &str) {
+fn replay_and_forwarding_survive_an_upgrade() {
     let pool = |port, key: &str| {
         relay(port, "swmu", &[BACKEND])
             .replace("[[cluster.pool]]\n", &format!("[[cluster.pool]]\n{key} = true\n"))
     };
     let tables = pool(8080, "replay") + &pool(8081, "forward");
-    let lab = Lab::up().set("LAB_EXTRA", &tables).with_binary(&build(release));
+    let lab = Lab::up().set("LAB_EXTRA", &tables).with_binary(&build("last-release"));
     let listener =
         lab.as_client(|| TcpListener::bind(BACKEND).expect("cannot bind the listening socket"));
     listener.set_nonblocking(true).unwrap();

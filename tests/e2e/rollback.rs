@@ -1,25 +1,14 @@
-//! Rollbacks to a release with an older log and snapshot format: `upgrade-check` must refuse them, or the connections
-//! must survive.
+//! Rollbacks to the last release while connections are in unusual states, which its snapshots must represent.
 
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::mpsc::{self, TryRecvError};
 
-use serde_json::Value;
-
 use crate::relay::relay;
 use crate::replay::{TIMEOUT, accept, expect};
 use crate::unit::restart_like_systemd;
-use crate::upgrade::{SLOW_DETECTION, assert_approved, build, check, echo_connections};
-use harness::{Lab, VIP, items, text, wait_for};
-
-const RELEASE: &str = "bcb18951";
-
-#[track_caller]
-fn assert_refused(verdict: &Value, obstacle: &str) {
-    let is_named = items(&verdict["obstacles"]).iter().any(|it| text(it).contains(obstacle));
-    assert!(verdict["way"] == "none" && is_named, "{verdict}");
-}
+use crate::upgrade::{SLOW_DETECTION, assert_approved, build, check};
+use harness::{Lab, VIP, wait_for};
 
 fn connect(lab: &Lab, port: u16) -> TcpStream {
     let client = lab.as_client(|| TcpStream::connect((VIP, port)).unwrap());
@@ -30,7 +19,7 @@ fn connect(lab: &Lab, port: u16) -> TcpStream {
 
 /// Starts a pair and rolls back node b, and then calls `prepare`. The first switchover to node b must succeed.
 fn roll_back<T>(lab: &Lab, tables: &str, prepare: impl FnOnce() -> T) -> T {
-    let old = build(RELEASE);
+    let old = build("last-release");
     let settings = [SLOW_DETECTION, ("LAB_EXTRA", tables), ("LAB_HOLDFAST", &old)];
     lab.start_with(&settings[..2]);
     assert_approved(&check(lab, "a", &[&old]));
@@ -102,46 +91,4 @@ fn client_that_exceeds_the_work_budget_survives() {
     });
     drop(stop);
     assert_eq!(writer.join().unwrap(), reader.join().unwrap().matches(" 404 ").count());
-}
-
-#[test]
-#[ignore = "slow: run with scripts/test --all"]
-fn rollback_is_refused_for_new_keys_and_pending_edits() {
-    let (lab, old) = (Lab::up(), build(RELEASE));
-    let tables = relay(8080, "swmu", &["10.77.0.10:9000"]).replace(
-        "[[cluster.pool]]\n",
-        "[[cluster.pool]]\ncheck = \"connect\"\nbalance = \"single_writer\"\n",
-    );
-    lab.start_with(&[SLOW_DETECTION, ("LAB_EXTRA", &tables)]);
-    assert_refused(&check(&lab, "a", &[&old]), "single_writer");
-    lab.sh(r#"sed -i /single_writer/d "$LAB_DIR"/[ab].toml"#);
-    assert_refused(&check(&lab, "a", &[&old]), "balance is not in effect");
-    assert_approved(&check(&lab, "a", &[]));
-    lab.add_file("new.html", b"new");
-    assert_refused(&check(&lab, "a", &[]), "served files");
-    ["a", "b"].iter().for_each(|node| drop(lab.try_holdfast("reload", node, &[])));
-    wait_for("the rollback to be approved", 20, || check(&lab, "a", &[&old])["way"] == "snapshot");
-}
-
-#[test]
-#[ignore = "slow: run with scripts/test --all"]
-fn rollback_needs_the_retained_virtual_mac_in_the_file() {
-    let (lab, old) = (Lab::up(), build(RELEASE));
-    lab.start_with(&[SLOW_DETECTION]);
-    let verify = echo_connections(&lab);
-    lab.sh(r#"sed -i '/^vmac/d' "$LAB_DIR"/[ab].toml"#);
-    assert_refused(&check(&lab, "a", &[&old]), &format!("cluster.vmac = \"{}\"", harness::VMAC));
-
-    let settings = [SLOW_DETECTION, ("LAB_HOLDFAST", &old), ("LAB_EDIT", "/^vmac/d")];
-    restart_like_systemd(&lab, "b", &settings);
-    let refusal = lab.try_holdfast("drain", "a", &["--wait=10"]);
-    assert!(String::from_utf8_lossy(&refusal.stderr).contains("configuration"), "{refusal:?}");
-    wait_for("node b to report the difference", 10, || {
-        check(&lab, "b", &["--peer"])["way"] == "none"
-    });
-
-    for node in ["b", "a"] {
-        restart_like_systemd(&lab, node, &settings[..2]);
-    }
-    verify();
 }

@@ -15,7 +15,7 @@ use crate::changes::{edit, reload, reload_all};
 use crate::fast_path::{Connection, assert_reset, await_end, listen, service};
 use crate::host::{echo_client, verify};
 use crate::unit::{Unit, restart_like_systemd};
-use crate::upgrade::build;
+use crate::upgrade::{build, check};
 
 const VIP: &str = "10.81.0.100";
 const VIP6: &str = "fd81::100";
@@ -88,10 +88,10 @@ impl Traffic<'_> {
         restore_power(self.lab, node);
     }
 
-    fn restart(&self, nodes: &[Node], ingress: &str) {
+    fn restart(&self, nodes: &[Node]) {
         let (services, timeout) = (services(), SLOW_DETECTION_MS.to_string());
         let settings =
-            [("LAB_EXTRA", &*services), ("LAB_DETECTION_MS", &timeout), ("LAB_INGRESS", ingress)];
+            [("LAB_EXTRA", &*services), ("LAB_DETECTION_MS", &timeout), ("LAB_INGRESS", "routed")];
         for node in nodes {
             restart_like_systemd(self.lab, node, &settings);
             self.scenario().await_progress();
@@ -103,7 +103,7 @@ impl Traffic<'_> {
         let lab = self.lab;
         for (size, old, new) in [("3", &["a", "b"][..], "c"), ("4", &["a", "b", "c"], "d")] {
             lab.run(&["resize", size]);
-            self.restart(old, "routed");
+            self.restart(old);
             lab.run(&["start", new]);
             settle(lab);
             lab.run(&["switchover", new]);
@@ -116,7 +116,7 @@ impl Traffic<'_> {
             lab.terminate(node);
         }
         lab.run(&["resize", "2"]);
-        self.restart(&["a", "b"], "routed");
+        self.restart(&["a", "b"]);
         settle(lab);
     }
 
@@ -154,16 +154,53 @@ fn connections_survive_rehashes_power_cuts_and_a_partition() {
 
 #[test]
 #[ignore = "takes a minute"]
-fn pair_of_a_release_without_routed_mode_upgrades_becomes_routed_grows_and_shrinks() {
+fn pair_becomes_routed_grows_and_shrinks() {
     let lab = up(&["--tls"]).set("LAB_EXTRA", services());
-    lab.run_with(&[("LAB_HOLDFAST", &build("d4b92067")), ("LAB_INGRESS", "switch")], &["start"]);
+    lab.run_with(&[("LAB_INGRESS", "switch")], &["start"]);
     let traffic = Traffic::start(&lab);
-    traffic.restart(&["w", "b", "a"], "switch");
     reload_all(&lab, r#"s/^ingress = .*/ingress = "routed"/"#);
     settle(&lab);
     traffic.grow_and_shrink();
     reload_all(&lab, r#"s/^ingress = .*/ingress = "switch"/"#);
     lab.await_next_hops(1);
+    traffic.verify();
+}
+
+fn cluster_of_the_last_release(nodes: &str) -> Lab {
+    let lab = up(&["--tls", "--nodes", nodes]).with_binary(&build("last-release"));
+    let lab = lab.serving(services());
+    settle(&lab);
+    assert_eq!(check(&lab, lab.primary(), &[])["way"], "snapshot");
+    lab.with_binary(&harness::holdfast_path())
+}
+
+#[test]
+#[ignore = "slow: run with scripts/test --all"]
+fn pair_upgrades() {
+    let lab = cluster_of_the_last_release("2");
+    let traffic = Traffic::start(&lab);
+    traffic.restart(&["w", lab.backup(), lab.primary()]);
+    settle(&lab);
+    traffic.survive_power_cut(lab.primary());
+    traffic.verify();
+}
+
+#[test]
+#[ignore = "slow: run with scripts/test --all"]
+fn four_nodes_keep_two_next_hops_between_the_steps_of_an_upgrade() {
+    let lab = cluster_of_the_last_release("4");
+    let traffic = Traffic::start(&lab);
+    let primary = lab.primary();
+    let backups = Vec::from_iter(lab.nodes().filter(|node| *node != primary));
+
+    traffic.restart(&["w", backups[0], backups[1]]);
+    lab.await_next_hops(2);
+    lab.holdfast("switchover", primary, &["--wait", "--to", backups[0]]);
+    wait_for("the upgraded nodes to be in sync", 60, || lab.node(backups[1]).in_sync);
+    lab.await_next_hops(2);
+
+    traffic.restart(&[primary, backups[2]]);
+    settle(&lab);
     traffic.verify();
 }
 
@@ -198,7 +235,7 @@ fn node_without_a_bgp_session_is_unfit_and_the_last_next_hop_stays() {
     });
     assert!(error("drain", last, &[]).is_some_and(names_the_test));
     // A playbook continues as soon as the restart has succeeded.
-    traffic.restart(&[stalled], "routed");
+    traffic.restart(&[stalled]);
     assert!(error("status", stalled, &["--check"]).is_some_and(names_the_test));
     assert!(error("drain", last, &[]).is_some_and(names_the_test));
     lab.signal(&format!("{stalled}.bird"), Signal::CONT);

@@ -1,4 +1,8 @@
-//! Rolling upgrades to another release, which must not affect kernel clients.
+//! Upgrades from the last release and rollbacks to it, which must not affect kernel clients.
+//!
+//! Only the suite `upgrades` provides the other builds to ignored tests, so their paths must contain `upgrade`.
+
+mod check;
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{TcpListener, TcpStream};
@@ -7,17 +11,18 @@ use std::process::Stdio;
 
 use serde_json::Value;
 
+use crate::client_address::site::Site;
+use crate::client_address::{
+    FORWARDED, RELAYED, RETURN_ROUTE, connect_all, services, survive, transparent,
+};
 use crate::groups::{assert_all_groups_respond, groups_at, wait_for_roles};
 use crate::relay::relay;
 use crate::replay::{TIMEOUT, accept, expect};
 use crate::switchover::in_sync;
 use crate::takeover::{paired, serving, survives, survives_in};
 use crate::unit::restart_like_systemd;
-use harness::{Lab, VIP, elapse, holdfast_path, wait_for};
+use harness::{Backend, Fault, Lab, Service, VIP, elapse, holdfast_path, wait_for};
 
-/// The builds of earlier releases. Only the suite `upgrades` provides more than the last, so an ignored
-/// test that needs one must have `upgrade` in its name.
-pub const RELEASES: [&str; 5] = ["88ad61fc", "bcb18951", "d4b92067", "fe83a0ca", "last-release"];
 /// The last release may be built without optimization, and a stall would cause warnings.
 pub const SLOW_DETECTION: (&str, &str) = ("LAB_DETECTION_MS", "1000");
 
@@ -53,6 +58,16 @@ pub fn upgrade(lab: &Lab, settings: &[(&str, &str)]) {
     restart_like_systemd(lab, "a", settings);
 }
 
+/// Restarts the processes in `order` with the last release.
+pub fn roll_back(lab: &Lab, order: &[&str], settings: &[(&str, &str)]) {
+    let old = build("last-release");
+    assert_approved(&check(lab, lab.primary(), &[&old]));
+    for node in order {
+        restart_like_systemd(lab, node, &[settings, &[("LAB_HOLDFAST", &old)]].concat());
+    }
+    wait_for("all nodes to be in sync", 60, || lab.nodes().all(|node| lab.node(node).in_sync));
+}
+
 /// Restarts the processes in `order`, and asserts that the build under test logs no misleading warning or error.
 pub fn restart_without_warnings(lab: &Lab, order: &[&str], settings: &[(&str, &str)]) {
     let binary =
@@ -72,6 +87,79 @@ pub fn restart_without_warnings(lab: &Lab, order: &[&str], settings: &[(&str, &s
     let warnings: Vec<_> =
         logs.lines().filter(is_warning).filter(|line| !is_accurate(line)).collect();
     assert!(warnings.is_empty(), "{order:?}: {warnings:#?}");
+}
+
+#[test]
+fn pair_in_host_mode_upgrades_and_rolls_back() {
+    upgrade_and_roll_back(&["--host"], &["w", "b", "a"]);
+}
+
+#[test]
+#[ignore = "slow: run with scripts/test --all"]
+fn pair_of_appliances_upgrades_and_rolls_back() {
+    upgrade_and_roll_back(&[], &["w", "b", "a"]);
+}
+
+#[test]
+#[ignore = "slow: run with scripts/test --all"]
+fn three_nodes_upgrade_and_roll_back() {
+    upgrade_and_roll_back(&["--host", "--nodes", "3"], &["c", "b", "a"]);
+}
+
+/// Follows the manual's procedures with forwarded, relayed, TLS and transparent connections, of which each release
+/// opens some. A takeover after each procedure shows that the new backup has them too.
+fn upgrade_and_roll_back(options: &[&str], order: &[&str]) {
+    const PLAIN_RELAYED: u16 = 1002;
+    const PLAIN_FORWARDED: u16 = 1003;
+    const TLS: u16 = 1004;
+    let tables = transparent()
+        + &services(PLAIN_RELAYED, ":9001", "", "")
+        + &services(PLAIN_FORWARDED, ":9001", "", "forward = true")
+        + &services(TLS, ":9001", Service::TLS, "");
+
+    let lab = Lab::up_with(&[&["--backend", "--tls"], options].concat());
+    let tables = tables.replace("$LAB_DIR/", lab.file("").to_str().unwrap());
+    let gateway = if options.contains(&"--host") { "" } else { "'10.77.0.10', 'fd77::10'" };
+    let settings = [SLOW_DETECTION, ("LAB_EXTRA", &tables), ("LAB_GATEWAY", gateway)];
+
+    let site = Site::new(lab).follow_guide(RETURN_ROUTE);
+    let lab = &site.lab;
+    // The guide exempts the health checks of only two nodes from the return route.
+    lab.sh_on("backend", "for c in 10.77.0.3 fd77::3; do ip route add throw $c table 100; done");
+    lab.start_with(&[&settings[..], &[("LAB_HOLDFAST", &build("last-release"))]].concat());
+    lab.settle();
+    lab.await_backends("");
+
+    let tunnel = format!("socat TCP-LISTEN:{TLS},fork OPENSSL:{VIP}:{TLS},verify=0");
+    let _tunnel = Backend::start(lab, "tunnel", "client", TLS, &tunnel);
+    let connect = || {
+        let mut connections = connect_all(&site, &[RELAYED, FORWARDED]);
+        for (address, port) in [(VIP, PLAIN_RELAYED), (VIP, PLAIN_FORWARDED), ("127.0.0.1", TLS)] {
+            connections.push(site.connect("client", address, port, VIP));
+        }
+        connections
+    };
+    let take_over = |primary| {
+        Fault::Kill(primary).inject(lab);
+        Fault::Kill(primary).await_handled(lab);
+    };
+
+    let mut connections = connect();
+    for node in lab.nodes() {
+        assert_eq!(check(lab, node, &[])["way"], "snapshot");
+    }
+    survive(&connections, || restart_without_warnings(lab, order, &settings));
+    lab.settle();
+    let primary = lab.primary();
+    survive(&connections, || take_over(primary));
+    lab.start_node(primary, &settings);
+    lab.settle();
+    lab.await_backends("");
+
+    connections.extend(connect());
+    survive(&connections, || roll_back(lab, order, &settings));
+    lab.settle();
+    survive(&connections, || take_over(lab.primary()));
 }
 
 /// A relayed connection and its backends, which must all receive the client's bytes.
@@ -99,10 +187,11 @@ impl Relayed {
 }
 
 #[test]
+#[ignore = "slow: run with scripts/test --all"]
 fn plain_tls_and_standby_connections_survive_an_upgrade() {
     keep_plain_tls_and_standby_connections(|lab, settings| {
         assert_approved(&check(lab, "a", &[]));
-        restart_without_warnings(lab, &["b", "w", "a"], settings);
+        restart_without_warnings(lab, &["w", "b", "a"], settings);
     });
 }
 
@@ -110,12 +199,9 @@ fn plain_tls_and_standby_connections_survive_an_upgrade() {
 #[ignore = "slow: run with scripts/test --all"]
 fn plain_tls_and_standby_connections_survive_an_approved_rollback() {
     keep_plain_tls_and_standby_connections(|lab, settings| {
-        restart_without_warnings(lab, &["a", "b", "w"], settings);
-        let old = build("last-release");
-        assert_approved(&check(lab, "a", &[&old]));
-        for node in ["w", "b", "a"] {
-            restart_like_systemd(lab, node, &[settings, &[("LAB_HOLDFAST", &old)]].concat());
-        }
+        restart_without_warnings(lab, &["w", "a", "b"], settings);
+        lab.settle();
+        roll_back(lab, &["w", "b", "a"], settings);
         lab.settle();
     });
 }
@@ -130,7 +216,6 @@ fn keep_plain_tls_and_standby_connections(restart: impl Fn(&Lab, &[(&str, &str)]
         "10.77.0.10:9004",
         "10.77.0.10:9005",
     ];
-    // `standby_release` is omitted, so each release applies its own default.
     let standby = |port, backends| {
         relay(port, "swmu", backends)
             .replace("[[cluster.pool]]\n", "[[cluster.pool]]\nstandby = true\n")
@@ -188,26 +273,22 @@ fn keep_plain_tls_and_standby_connections(restart: impl Fn(&Lab, &[(&str, &str)]
 
 #[test]
 #[ignore = "slow: run with scripts/test --all"]
-fn connections_survive_an_upgrade_from_each_release() {
-    for release in RELEASES {
-        let lab = Lab::up().with_binary(&build(release));
-        let lab = survives_in(lab, &[], |lab| upgrade(lab, &[]), |lab| paired(lab, "b"));
-        migrate_to_two_groups(lab.with_binary(&holdfast_path()));
-    }
+fn loaded_pair_upgrades_and_migrates_to_two_groups() {
+    let lab = Lab::up().with_binary(&build("last-release"));
+    let lab = survives_in(lab, &[], |lab| upgrade(lab, &[]), |lab| paired(lab, "b"));
+    migrate_to_two_groups(lab.with_binary(&holdfast_path()));
 }
 
 #[test]
 #[ignore = "slow: run with scripts/test --all"]
-fn two_groups_survive_an_upgrade_from_each_release() {
-    for release in RELEASES {
-        let lab =
-            Lab::up_with(&["--groups", "2", "--group-by", "hash"]).with_binary(&build(release));
-        survives_in(lab, &[], |lab| upgrade(lab, &[]), |lab| paired(lab, "b"));
-    }
+fn loaded_pair_with_two_groups_upgrades() {
+    let lab = Lab::up_with(&["--groups", "2", "--group-by", "hash"]);
+    let lab = lab.with_binary(&build("last-release"));
+    survives_in(lab, &[], |lab| upgrade(lab, &[]), |lab| paired(lab, "b"));
 }
 
 /// Opens enough connections to the echo service to use every group, and returns a function that verifies them.
-pub fn echo_connections(lab: &Lab) -> impl Fn() + use<> {
+fn echo_connections(lab: &Lab) -> impl Fn() + use<> {
     let connections: Vec<_> = (0..16).map(|_| Relayed::open(lab, 7, &[])).collect();
     let verify = move || connections.iter().for_each(|connection| connection.echo("hello"));
     verify();
@@ -225,7 +306,6 @@ fn nodes_can_be_upgraded_in_any_order() {
         ("--groups 2 --group-by hash --register raft", "b a w"),
         ("--nodes 3", "a b c"),
         ("--nodes 3", "b a c"),
-        ("--nodes 3", "c b a"),
         ("--nodes 3 --groups 3 --group-by hash --copies 2", "a b c"),
     ] {
         eprintln!("{options}: {order}");

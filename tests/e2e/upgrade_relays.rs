@@ -1,4 +1,4 @@
-//! An upgrade and a rollback under relayed load, across the release that began to size buffers automatically.
+//! An upgrade and a rollback under relayed load, with automatic and with fixed buffer sizes.
 
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -10,8 +10,9 @@ use harness::{Lab, VIP, elapse, wait_for};
 
 use crate::relay::relay;
 use crate::replay::accept;
-use crate::unit::restart_like_systemd;
-use crate::upgrade::{SLOW_DETECTION, assert_approved, build, check, restart_without_warnings};
+use crate::upgrade::{
+    SLOW_DETECTION, assert_approved, build, check, restart_without_warnings, roll_back,
+};
 
 const BACKEND: &str = "10.77.0.10:9000";
 const CHUNK_WORDS: usize = 2048;
@@ -71,23 +72,12 @@ impl Transfer {
 #[test]
 #[ignore = "slow: run with scripts/test --all"]
 fn relayed_transfers_survive_an_upgrade_and_a_rollback() {
-    // This is the last release without automatic buffer sizes.
-    upgrade_and_roll_back("fe83a0ca");
-}
-
-#[test]
-#[ignore = "slow: run with scripts/test --all"]
-fn relayed_transfers_survive_an_upgrade_from_the_last_release() {
-    upgrade_and_roll_back("last-release");
-}
-
-fn upgrade_and_roll_back(release: &str) {
-    let former_defaults = "send_buffer_kib = 256\nrecv_buffer_kib = 1024\n[[cluster.pool]]";
+    let fixed_sizes = "send_buffer_kib = 256\nrecv_buffer_kib = 1024\n[[cluster.pool]]";
     let tables = relay(8080, "swmu", &[BACKEND])
-        + &relay(8081, "swmu", &[BACKEND]).replace("[[cluster.pool]]", former_defaults);
+        + &relay(8081, "swmu", &[BACKEND]).replace("[[cluster.pool]]", fixed_sizes);
     let settings = [("LAB_EXTRA", tables.as_str()), SLOW_DETECTION];
 
-    let old = build(release);
+    let old = build("last-release");
     let lab = Lab::up().with_binary(&old);
     let listener = lab.as_client(|| TcpListener::bind(BACKEND).unwrap());
     listener.set_nonblocking(true).unwrap();
@@ -112,10 +102,6 @@ fn upgrade_and_roll_back(release: &str) {
     restart_without_warnings(&lab, &["b", "a"], &settings);
 
     add_transfers();
-    assert_approved(&check(&lab, "a", &[&old]));
-    for node in ["a", "b"] {
-        restart_like_systemd(&lab, node, &[&settings[..], &[("LAB_HOLDFAST", &old)]].concat());
-    }
-    lab.settle();
+    roll_back(&lab, &["a", "b"], &settings);
     transfers.into_iter().for_each(Transfer::finish);
 }

@@ -27,9 +27,6 @@ pub struct Status {
     /// The protocol and format versions that this node supports.
     #[serde(default)]
     pub versions: Versions,
-    /// The features that another release needs for this node's pools and connections: `transparent` and `host_direct`.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub required_features: Vec<String>,
     pub cluster: String,
     pub pid: u32,
     /// Current time on the node's monotonic clock, which all other timestamps in the status also use.

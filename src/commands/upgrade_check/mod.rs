@@ -1,31 +1,36 @@
 //! `holdfast upgrade-check`: reports whether connections survive when a different release takes over.
+//!
+//! Each module examines one subject, and adds to the [`Findings`]. Any obstacle fails the command. To add a subject,
+//! call its function from [`examine`].
 
 mod files;
-mod state;
+mod link;
+mod pause;
+mod release;
 
 use std::{
     io::{self, Write},
-    path::{Path, PathBuf},
-    process::{Command, ExitCode},
+    path::PathBuf,
+    process::ExitCode,
 };
 
 use admin::{AdminClient, Status};
-use anyhow::{Context, bail};
-use config::versions;
-use controlplane::{
-    NodeState,
-    status::{PeerStatus, Versions},
-};
-use serde::{Deserialize, Serialize};
+use controlplane::{NodeState, status::Versions};
+use serde::Serialize;
 
 use crate::{
     cli::UpgradeCheckArgs,
     commands::{node_socket, status},
-    exit::{Failure, PROBLEM},
+    exit::PROBLEM,
 };
+use pause::Pause;
+use release::Release;
 
-const STEPS: &str = "Install it on every machine. Then restart one node or witness at a time, in any order. Without\n\
-    systemd, run `holdfast drain --wait=60` before you stop a node.\n";
+const STEPS: &str = "\
+Install it on every machine, and restart any witness. Wait until `holdfast status --check` succeeds.
+Then run this on one node after the other, without a delay in between:
+  holdfast drain --wait && systemctl restart holdfast
+";
 
 /// How another binary can take over from the running one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -54,35 +59,16 @@ struct Findings {
     obstacles: Vec<String>,
     /// The conditions that could not be verified.
     unchecked: Vec<String>,
+    /// Present if the state would be copied as snapshots.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pause: Option<Pause>,
 }
 
-/// The output of `--print`.
-#[derive(Serialize, Deserialize)]
-struct Abilities {
-    #[serde(flatten)]
-    versions: Versions,
-    /// See [`versions::FEATURES`].
-    #[serde(default)]
-    features: Vec<String>,
-}
-
-impl Abilities {
-    fn own() -> Abilities {
-        Abilities {
-            versions: versions::own(),
-            features: versions::FEATURES.map(String::from).into(),
-        }
-    }
-}
-
-/// The release that is compared with the running node.
-struct Release {
-    name: String,
-    versions: Versions,
-    /// Empty for a peer, whose heartbeats do not list them.
-    features: Vec<String>,
-    /// `None` for this binary and for a peer.
-    binary: Option<PathBuf>,
+struct RunningNode {
+    client: AdminClient,
+    status: Status,
+    /// The node's directory in `/proc`, unless it is in another PID namespace.
+    process: Option<PathBuf>,
 }
 
 /// Reports whether a binary or the peer can take over the connections of the running node.
@@ -91,21 +77,21 @@ struct Release {
 /// Fails if the node does not respond or the binary does not print its versions.
 pub fn upgrade_check(args: &UpgradeCheckArgs) -> anyhow::Result<ExitCode> {
     if args.print {
-        println!("{}", serde_json::to_string(&Abilities::own())?);
+        writeln!(io::stdout(), "{}", release::own_formats()?)?;
         return Ok(ExitCode::SUCCESS);
     }
+
     let client = AdminClient::new(&node_socket::for_node(&args.node)?);
     let status = client.status().map_err(|error| status::failure(&error))?;
-    let other = other_release(args, &status)?;
-    let mut findings = Findings::default();
-    if args.peer {
-        examine_peer(&status, &other, &mut findings);
-    } else {
-        findings.obstacles = state::obstacles(&status, other.versions.log);
-        findings.obstacles.extend(state::missing_features(&status, &other.features));
-        files::examine(&client, &status, &other, args.node.config.as_deref(), &mut findings);
-    }
-    let verdict = Verdict::new(status.versions, other.versions, findings);
+    let process = client.process_id().map(|pid| PathBuf::from(format!("/proc/{pid}")));
+    let node = RunningNode { client, status, process };
+    let other = match &args.binary {
+        Some(binary) => Release::of_binary(binary)?,
+        None if args.peer => Release::of_peer(&node.status)?,
+        None => Release::own(),
+    };
+
+    let verdict = Verdict::new(node.status.versions, other.versions, examine(args, &node, &other));
     let text = if args.json {
         serde_json::to_string(&verdict)? + "\n"
     } else {
@@ -115,22 +101,25 @@ pub fn upgrade_check(args: &UpgradeCheckArgs) -> anyhow::Result<ExitCode> {
     Ok(if verdict.way == UpgradeMethod::None { ExitCode::from(PROBLEM) } else { ExitCode::SUCCESS })
 }
 
-fn other_release(args: &UpgradeCheckArgs, status: &Status) -> anyhow::Result<Release> {
-    let (Abilities { versions, features }, name) = match &args.binary {
-        Some(binary) => (query_versions(binary)?, binary.display().to_string()),
-        None if args.peer => {
-            let versions_of = |peer: &PeerStatus| Some((peer.versions?, peer.name.clone()));
-            let mut peers = status.member.peers.iter().filter_map(versions_of);
-            let first =
-                peers.next().context("cannot compare versions: no peer has been seen yet")?;
-            // Prefer a peer whose versions differ, since that is the informative case.
-            let (versions, name) =
-                peers.find(|(versions, _)| *versions != status.versions).unwrap_or(first);
-            (Abilities { versions, features: Vec::new() }, name)
-        }
-        None => (Abilities::own(), "this binary".to_owned()),
-    };
-    Ok(Release { name, versions, features, binary: args.binary.clone() })
+fn examine(args: &UpgradeCheckArgs, node: &RunningNode, other: &Release) -> Findings {
+    let mut findings = Findings::default();
+    release::examine(&node.status, other, &mut findings);
+    // The other checks know only the supported releases.
+    if !findings.obstacles.is_empty() {
+        return findings;
+    }
+
+    if args.peer {
+        examine_peer(&node.status, other, &mut findings);
+        return findings;
+    }
+
+    let config = files::examine(node, other, args.node.config.as_deref(), &mut findings);
+    if node.status.versions.log != other.versions.log {
+        let speed = link::speed(node, config.as_ref(), args.link_mbit);
+        pause::examine(&node.status, speed, &mut findings);
+    }
+    findings
 }
 
 /// A spare is the node that would receive the state, and only a spare compares its files with a peer's.
@@ -146,33 +135,13 @@ fn examine_peer(status: &Status, peer: &Release, findings: &mut Findings) {
             )
         }));
     } else if !status.member.in_sync.contains(&peer.name) {
-        findings.obstacles = state::obstacles(status, peer.versions.log);
         findings.unchecked.push(format!("the files of {}; also run this command there", peer.name));
+        findings.unchecked.push("the pause; run this command with the peer's binary".into());
     }
-
-    for feature in &status.required_features {
-        let connections = state::connections_of(feature);
-        findings.unchecked.push(format!(
-            "whether {} can continue {connections}; run this command with its binary",
-            peer.name
-        ));
-    }
-}
-
-fn query_versions(binary: &Path) -> anyhow::Result<Abilities> {
-    let shown = binary.display();
-    let output = Command::new(binary).args(["upgrade-check", "--print"]).output();
-    let output = output.map_err(|error| Failure::usage(format!("cannot run {shown}: {error}")))?;
-    if !output.status.success() {
-        bail!("{shown} did not report its format versions; is it a compatible holdfast binary?");
-    }
-    serde_json::from_slice(&output.stdout)
-        .with_context(|| format!("cannot parse the format versions reported by {shown}"))
 }
 
 impl Verdict {
-    fn new(running: Versions, other: Versions, mut findings: Findings) -> Verdict {
-        findings.obstacles.extend(state::format_obstacles(&running, &other));
+    fn new(running: Versions, other: Versions, findings: Findings) -> Verdict {
         let way = match (findings.obstacles.is_empty(), running.log == other.log) {
             (true, true) => UpgradeMethod::Log,
             (true, false) => UpgradeMethod::Snapshot,
@@ -185,11 +154,11 @@ impl Verdict {
         let Verdict { way, running, other, findings } = self;
         let summary = match way {
             UpgradeMethod::Log => format!(
-                "{name} can apply the running node's log: connections survive without interruption.\n{STEPS}"
+                "{name} can apply the running node's log: connections survive without interruption.\n"
             ),
             UpgradeMethod::Snapshot => format!(
                 "{name} can read the running node's snapshots: connections survive, but pause during the state\n\
-                 transfer. Nodes of different releases cannot take over from each other after a crash.\n{STEPS}"
+                 transfer. Nodes of different releases cannot take over from each other after a crash.\n"
             ),
             UpgradeMethod::None => format!(
                 "{name} cannot receive state from the running node: connections will be lost when it takes over.\n"
@@ -205,13 +174,16 @@ impl Verdict {
                 .map(|entry| format!("{label}: {}\n", entry.replace('\n', "\n  ")))
                 .collect()
         };
+        let pause = findings.pause.as_ref().map(|pause| format!("pause: {pause}\n"));
         summary
             + &line("log", running.log, other.log)
             + &line("snapshots", running.snapshot, other.snapshot)
             + &line("link", running.link, other.link)
             + &line("control", running.control, other.control)
+            + &pause.unwrap_or_default()
             + &list("obstacle", &findings.obstacles)
             + &list("not checked", &findings.unchecked)
+            + if *way == UpgradeMethod::None { "" } else { STEPS }
     }
 }
 
@@ -222,16 +194,17 @@ mod tests {
     const RUNNING: Versions = Versions { control: 3, link: 3, log: 1, snapshot: 6 };
 
     #[test]
-    fn version_differences_determine_the_method() {
-        for (other, method) in [
-            (RUNNING, UpgradeMethod::Log),
-            (Versions { snapshot: 7, ..RUNNING }, UpgradeMethod::None),
-            (Versions { log: 2, ..RUNNING }, UpgradeMethod::Snapshot),
-            (Versions { log: 2, snapshot: 7, ..RUNNING }, UpgradeMethod::None),
-            (Versions { link: 2, ..RUNNING }, UpgradeMethod::None),
-            (Versions { control: 2, ..RUNNING }, UpgradeMethod::None),
+    fn log_versions_and_obstacles_determine_the_method() {
+        for (log, obstacles, method) in [
+            (1, vec![], UpgradeMethod::Log),
+            (2, vec![], UpgradeMethod::Snapshot),
+            (1, vec!["x".into()], UpgradeMethod::None),
+            (2, vec!["x".into()], UpgradeMethod::None),
         ] {
-            assert_eq!(Verdict::new(RUNNING, other, Findings::default()).way, method, "{other:?}");
+            let findings = Findings { obstacles, ..Findings::default() };
+            let verdict = Verdict::new(RUNNING, Versions { log, ..RUNNING }, findings);
+            assert_eq!(verdict.way, method, "{verdict:?}");
+            assert_eq!(verdict.describe("b").contains(STEPS), method != UpgradeMethod::None);
         }
     }
 

@@ -223,7 +223,6 @@ impl AdminSource for Sources {
             build: Some(BUILD.into()),
             detection_timeout_ms: Some(self.detection_timeout_ms),
             versions: versions::own(),
-            required_features: self.configs.detours.features(),
             cluster: cluster.name.clone(),
             pid: process::id(),
             now_us,

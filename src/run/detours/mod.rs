@@ -10,19 +10,16 @@ use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use anyhow::Context;
-use config::{Cluster, versions};
-use crossbeam::atomic::AtomicCell;
+use config::Cluster;
 use host::{Detour, Plan};
 
 use needs::Names;
 
 #[derive(Debug, Default)]
 pub struct Detours {
-    /// Absent on an appliance, which only reports its [features](Self::features).
+    /// Absent on an appliance, which needs no detours.
     plan: Option<Plan>,
     state: Mutex<State>,
-    /// Whether each of [`versions::FEATURES`] is in use. The status must not wait for the lock while `nft` runs.
-    features: AtomicCell<[bool; 2]>,
 }
 
 #[derive(Debug, Default)]
@@ -80,12 +77,6 @@ impl Detours {
         self.install(&mut state, needed)
     }
 
-    /// Returns the [features](versions::FEATURES) that the pools or their remaining connections use.
-    pub fn features(&self) -> Vec<String> {
-        let all = versions::FEATURES.into_iter().zip(self.features.load());
-        all.filter(|(_, is_used)| *is_used).map(|(name, _)| name.into()).collect()
-    }
-
     fn install(&self, state: &mut State, detours: BTreeSet<Detour>) -> anyhow::Result<()> {
         if state.is_synchronized && detours == state.installed {
             return Ok(());
@@ -95,9 +86,6 @@ impl Detours {
                 .context("cannot add the host's rules for transparent or direct backends")?;
         }
 
-        let has_transparent = detours.iter().any(Detour::is_transparent);
-        let has_direct = !detours.iter().all(Detour::is_transparent);
-        self.features.store([has_transparent, has_direct && self.plan.is_some()]);
         state.installed = detours;
         state.is_synchronized = true;
         Ok(())
@@ -135,7 +123,6 @@ mod tests {
         }
         assert_eq!(after_sweep(&[backend(90, 90)]), [backend(80, 89), backend(90, 90)]);
         assert_eq!(after_sweep(&[]), [backend(90, 90)]);
-        assert_eq!(detours.features(), ["transparent"]);
-        assert!(after_sweep(&[]).is_empty() && detours.features().is_empty());
+        assert!(after_sweep(&[]).is_empty());
     }
 }

@@ -1,7 +1,7 @@
 //! The thread that matches the detours to the connections, and reports the nodes' own addresses to the shards.
 //!
-//! It scans the connections only while a detour is left over, and around changes of the view, because a state transfer
-//! can bring connections to backends that this node has never known.
+//! It runs only in host mode. It scans the connections only while a detour is left over, and around changes of the
+//! view, because a state transfer can bring connections to backends that this node has never known.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -90,8 +90,7 @@ impl Sweeper {
             self.node.set_node_addresses(addresses)?;
         }
 
-        let is_host = config.node.host.is_some();
-        let is_joining = is_host && member.state == NodeState::Joining;
+        let is_joining = member.state == NodeState::Joining;
         let has_news = view != self.scanned_view || is_joining && is_due;
         if is_due || has_news {
             let detours = &self.configs.detours;
@@ -107,7 +106,7 @@ impl Sweeper {
         }
 
         let has_joined = matches!(member.state, NodeState::Primary | NodeState::Backup);
-        Ok(if is_host && !has_joined { JOINING_INTERVAL } else { INTERVAL })
+        Ok(if has_joined { INTERVAL } else { JOINING_INTERVAL })
     }
 }
 
