@@ -402,6 +402,7 @@ impl Session {
     }
 }
 
+/// A log is identified by its epoch and both incarnations. A confirmation of any other log must not release packets.
 fn check_address(received: &Address, expected: &Address) -> Result<(), Rejected> {
     if received.channel != expected.channel {
         return Err(Rejected::Channel { carried: received.channel, ours: expected.channel });

@@ -13,10 +13,12 @@ from pathlib import Path
 
 REPO = Path(__file__).resolve().parents[2]
 CATALOG = REPO / "sim" / "mutants.toml"
-# A Rust expression that is true if the environment selects this mutant.
+# A Rust expression that is true if the environment selects this mutant. A search for rare worlds is
+# faster with several mutants at once, so the variable is a list with commas.
 SWITCH = (
     "{{ static ON: std::sync::LazyLock<bool> = std::sync::LazyLock::new("
-    '|| std::env::var("HOLDFAST_MUTANT").is_ok_and(|name| name == "{name}")); *ON }}'
+    '|| std::env::var("HOLDFAST_MUTANT")'
+    '.is_ok_and(|names| names.split(",").any(|name| name == "{name}"))); *ON }}'
 )
 FAILURE = re.compile(r"^seed (.+?) fails after [^:]*: (.*)", re.MULTILINE)
 

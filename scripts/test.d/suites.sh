@@ -4,7 +4,6 @@
 SUITES=(
     "schedules     all seeds of the control plane's tests, and certificate checks compared with HAProxy and nginx"
     "worlds        2,000 more simulated clusters"
-    "model         the models of failover and of register changes"
     "mutants       injected bugs that the simulator must catch"
     "dependencies  the dependency policy"
     "counts        instruction counts of the packet path"
@@ -86,8 +85,6 @@ suite_worlds() {
     step cargo build --locked --workspace --bin sim
     check "$BIN/sim" --base "$SIM_WORLDS" --seeds 1000
 }
-
-suite_model() { check cargo test --locked --package controlplane-model --test exhaust; }
 
 suite_mutants() { check "$REPO/scripts/mutants"; }
 

@@ -7,6 +7,8 @@
 //!   step follows from the roster and the announcements, so any leader continues an interrupted replacement.
 //! - If all voters are blank, the one whose name sorts first creates the register. A majority is not enough, because
 //!   an unreachable voter could belong to a cluster that is serving, unless an operator rules that out with `--init`.
+//!   Voters with `--init` can create two registers, but only one gets a majority. The other's creator
+//!   [discards](crate::recovery) its state.
 
 use std::collections::BTreeMap;
 

@@ -10,7 +10,10 @@
 //! serve from an outdated state. Only an operator may end those connections.
 //!
 //! The nodes keep running, with the views and proposals of the old register. The new one supersedes them all, by
-//! starting with empty views of higher epochs. `controlplane/model` checks these rules.
+//! starting with empty views of higher epochs.
+//!
+//! No rule can keep a restored majority from deciding an epoch again before it meets the other voters. These rules
+//! ensure only that the repair itself does no harm, and that it ends such a fork.
 
 use std::fmt;
 

@@ -110,6 +110,9 @@ impl Intent {
 
 impl<R: Register> Member<R> {
     /// Proposes the next view, with this node and `others` in sync. This node is its primary, except in a switchover.
+    ///
+    /// The view must identify its proposer, because a node that finds its proposal in the register concludes that it
+    /// has won. A switchover therefore keeps this node in the view, or it would equal the successor's own takeover.
     pub(super) fn propose(&mut self, now_us: u64, others: &[NodeId], intent: Intent) {
         let mut next = self.register.view().next(self.me, others);
         if let Intent::Switchover(successor) = intent {

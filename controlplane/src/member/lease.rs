@@ -6,6 +6,9 @@
 //! A primary without backups keeps serving if it merely cannot reach the register, because its announcements restart
 //! that timeout too. But once it has been paused, blocked or without a network for almost the timeout, a peer may have
 //! replaced it. It is then silent until a renewal succeeds.
+//!
+//! This assumes that a running peer receives the announcements or sees the renewals, and that the clocks run at about
+//! the same rate.
 
 use crate::events::{Event, EventQueue};
 use crate::peers::Peer;

@@ -486,6 +486,7 @@ impl<R: Register> Member<R> {
                     if self.mandate.drained { SpareReason::Drained } else { SpareReason::Removed };
                 self.become_spare(now_us, reason);
             }
+            // A node's own proposal may still win, so it accepts no invitation meanwhile.
             Phase::Starting { .. } if self.pending_change.is_none() => {
                 if let Some(index) = self.invitation() {
                     self.join(now_us, index);
@@ -527,6 +528,7 @@ impl<R: Register> Member<R> {
     }
 
     /// Returns whether this node's view still needs a peer's acknowledgment, or its proposal to start is pending.
+    /// Without this report, the peers would take a node that is about to serve for one without state.
     fn is_pending(&self) -> bool {
         let waits = matches!(
             self.phase,

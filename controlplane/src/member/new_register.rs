@@ -9,7 +9,8 @@
 //! 4. The successor admits that node. Its proposal is the register's first view, and continues the pair's epochs.
 //!
 //! Until then, the register would accept any view. A node therefore proposes a fresh start only after its peer has
-//! reported that it has left the pair's register too, and holds no state.
+//! reported that it has left the pair's register too, and holds no state. `--init` replaces that report, so using it
+//! beside a partitioned pair that still serves can leave two primaries.
 
 use contract::PeerIndex;
 

@@ -3,6 +3,9 @@
 //! The node cannot know whether a peer has continued without it. It therefore becomes a spare first, and keeps only what
 //! any [survivor](super::spare) keeps. It then serves ahead of the register, whose voters stay unchanged, and proposes
 //! itself until a majority returns. If the operator was wrong, it yields to the primary that the register names.
+//!
+//! The register does not know of a promotion, so two nodes can serve at once if either was only paused. That endangers
+//! only forwarded connections, because the promoted node has dropped the relayed ones.
 
 use contract::Report;
 

@@ -9,7 +9,7 @@
 //! node outside its view has given up its lease, or the lease has expired.
 //!
 //! A lease starts at a timestamp that the grant echoes, so delays only shorten it. The clocks need not agree, but must
-//! run at about the same rate. `controlplane/model/src/leases.rs` has a model of these rules.
+//! run at about the same rate. Any node may be suspected at any moment, so no rule relies on the failure detector.
 
 use contract::{Directive, Epoch, MAX_PEERS, PeerIndex, Role, Routed};
 

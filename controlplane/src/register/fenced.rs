@@ -3,6 +3,9 @@
 //! A fence command cannot be canceled once it has started. Until its outcome is known, the node ignores the peer's
 //! views in all groups. Otherwise it could acknowledge its own removal and drop its state, and the command would then
 //! power off the only node that has the state.
+//!
+//! A command may take any time, fail, or race with the peer's. One that outlives its node acts like a crash of the peer.
+//! A node that starts alone begins again at epoch 1, so the peer's last heartbeats must arrive before the command exits.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};

@@ -1,4 +1,8 @@
 //! The register for two nodes without a third vote.
+//!
+//! Its safety depends on timing. A suspected peer must really be dead, stalled or unreachable on every path, and its
+//! earlier messages must have arrived. A node that has stalled must enter the quarantine. The lone-start time must
+//! exceed the detection timeout plus a short stall, on clocks that run at about the same rate.
 
 use std::cmp::Ordering;
 

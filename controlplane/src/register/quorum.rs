@@ -2,6 +2,9 @@
 //!
 //! The register runs on its own thread and may be slow. The poll loop only accesses one channel in each direction, and
 //! never blocks on either.
+//!
+//! Safety does not depend on timing. A suspicion may be wrong at any moment, and a proposal may take effect at any
+//! later time, or never. The failure detector determines only when a node proposes a change.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};

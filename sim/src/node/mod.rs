@@ -322,6 +322,13 @@ impl Process {
         })
     }
 
+    /// Returns whether the kernel has a lease, even if it has no connection.
+    #[must_use]
+    pub fn has_lease(&self, now_ns: u64) -> bool {
+        let local_ns = self.clock.local_ns(now_ns);
+        self.kernel.as_ref().is_some_and(|kernel| kernel.cache.has_lease(local_ns))
+    }
+
     /// Checks host mode's lease and the fast path's table after an iteration.
     ///
     /// # Errors

@@ -35,6 +35,8 @@ pub enum Fault {
     },
     /// A node or the witness, which follows the nodes, stays broken until all faults end.
     Break { machine: usize, breakage: Breakage },
+    /// The next time that `node` reports the event with this name, `faults` follow, each after its delay in ns.
+    After { node: usize, event: &'static str, faults: Vec<(u64, Fault)> },
     /// An operator promotes a node.
     Promote { node: usize },
     /// A dead node restarts.
@@ -125,6 +127,7 @@ impl Fault {
             Fault::Halt { halt: Halt::Crash, .. } => "crash",
             Fault::Halt { halt: Halt::Freeze(_), .. } => "freeze",
             Fault::Break { breakage, .. } => breakage.name(),
+            Fault::After { .. } => "faults after an event",
             Fault::Promote { .. } => "promotion",
             Fault::Restart { .. } => "restart",
             Fault::Misconfig { misconfig: Misconfig::Key, .. } => "start with the wrong key",

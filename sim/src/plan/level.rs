@@ -106,11 +106,13 @@ pub enum Level {
     Gateways,
     /// Worlds of several levels that start just before a clock, a TCP timestamp or a sequence number wraps around.
     Uptime,
+    /// Worlds in which a second fault hits a switchover, a removal, a join or a takeover at one of its steps.
+    Races,
 }
 
 impl Level {
     /// The levels that a default run covers in addition to [`Level::Full`].
-    pub const EXTRA: [Level; 29] = [
+    pub const EXTRA: [Level; 30] = [
         Level::Mixed,
         Level::Groups,
         Level::Replay,
@@ -140,5 +142,6 @@ impl Level {
         Level::Overload,
         Level::Gateways,
         Level::Uptime,
+        Level::Races,
     ];
 }

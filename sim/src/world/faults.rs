@@ -2,6 +2,7 @@
 
 use contract::Role;
 
+use super::followups::Followups;
 use super::record::Impact;
 use super::register::{FenceEvent, Registers};
 use super::{CheckResult, World};
@@ -45,6 +46,7 @@ impl World {
                 }
             }
             Fault::Break { machine, breakage } => self.break_machine(machine, breakage),
+            Fault::After { node, event, ref faults } => self.followups.arm(node, event, faults),
             Fault::Promote { node } => self.promote(node),
             Fault::Restart { node } => {
                 if self.nodes[node].process.is_none() {
@@ -328,6 +330,7 @@ impl World {
     /// Ends all remaining faults.
     pub(super) fn end_faults(&mut self) {
         self.trace.note(self.now_ns, "all faults ended");
+        self.followups = Followups::default();
         self.line_resets.clear();
         self.registers.recover();
         self.backends.recover(self.now_ns);

@@ -1,6 +1,6 @@
 //! Checks that if any node crashed now, the other nodes could reproduce everything that clients have received.
 
-use contract::{GateMode, Role, majority_of};
+use contract::{Epoch, GateMode, Role, majority_of};
 use engine::addr::Flow;
 
 use super::{CheckResult, World};
@@ -19,6 +19,9 @@ pub(super) struct Sample {
     /// The digest of each shard.
     digests: Vec<u64>,
     states: States<Flow>,
+    /// The node's latest promise to a client.
+    pub promise: Option<Promise>,
+    epoch: Epoch,
 }
 
 impl World {
@@ -29,11 +32,43 @@ impl World {
         sender: usize,
         promise: &Promise,
     ) -> CheckResult {
+        let others = (0..self.nodes.len()).filter(|other| self.may_succeed(group, *other, sender));
+        self.check_promise_among(group, others.collect(), sender, promise)
+    }
+
+    /// Checks that the members of a primary's new view can keep the latest promise that it made under an earlier one.
+    pub(super) fn check_earlier_promise(&mut self, group: usize, sender: usize) -> CheckResult {
+        let node = &mut self.nodes[sender];
+        let Some(process) = &node.process else { return Ok(()) };
+        let (seen, epoch) = (&mut node.seen[group], process.directive(group).epoch);
+
+        let is_new = std::mem::replace(&mut seen.epoch, epoch) != epoch;
+        let applies = is_new
+            && matches!(process.role(group), Role::Primary(_))
+            && *process.view(group) == self.groups[group].view;
+        let Some(promise) = seen.promise.filter(|_| applies && self.groups[group].excuse.is_none())
+        else {
+            return Ok(());
+        };
+
+        let is_member = |other: &usize| {
+            self.is_in_sync(group, *other) && self.may_succeed(group, *other, sender)
+        };
+        let others = (0..self.nodes.len()).filter(is_member).collect();
+        self.check_promise_among(group, others, sender, &promise)
+            .map_err(|error| format!("node {sender} changed its view too early: {error}"))
+    }
+
+    fn check_promise_among(
+        &mut self,
+        group: usize,
+        others: Vec<usize>,
+        sender: usize,
+        promise: &Promise,
+    ) -> CheckResult {
         if self.plan.diverges.is_some() {
             return Ok(());
         }
-        let others: Vec<usize> =
-            (0..self.nodes.len()).filter(|other| self.may_succeed(group, *other, sender)).collect();
         if others.is_empty() {
             self.coverage.count("promises", "made while no other node held the state");
         }

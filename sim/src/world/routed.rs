@@ -71,6 +71,27 @@ impl World {
         }
     }
 
+    /// Checks that a primary that may send SYNs has left no node with a lease behind.
+    pub(super) fn check_forwarders(&self, index: usize) -> CheckResult {
+        let Some(primary) = &self.nodes[index].process else { return Ok(()) };
+        let directive = primary.directive(0);
+        let sends_syns = primary.serves(0) && directive.routed.is_some_and(|it| !it.holds_syns);
+        if !sends_syns || self.is_lost(0) {
+            return Ok(());
+        }
+
+        let isolated = self.processes().find(|(node, process)| {
+            let mut logs = directive.logs.iter().flatten();
+            *node != index
+                && process.has_lease(self.now_ns)
+                && process.directive(0).epoch <= directive.epoch
+                && !logs.any(|log| log.required && log.incarnation == process.incarnation)
+        });
+        isolated.map_or(Ok(()), |(node, _)| {
+            Err(format!("node {index} may reassign ports while isolated node {node} has a lease"))
+        })
+    }
+
     /// Checks that no node forwards without the log of a primary that sends a SYN, which may reuse any backend's port.
     pub(super) fn check_leases(&self, sender: usize, at_ns: u64, frame: &[u8]) -> CheckResult {
         let is_syn = |header: Header| {

@@ -34,6 +34,7 @@ impl World {
     /// Processes everything that is due now, then advances the time to the next event, but not beyond `limit_ns`.
     pub(super) fn step(&mut self, limit_ns: u64) -> CheckResult {
         self.repair();
+        self.inject_followups();
         (0..self.nodes.len()).try_for_each(|index| self.poll_unit(index))?;
         let events = self.registers.poll(self.now_ns, self.now_ns >= self.idle_from_ns);
         events.into_iter().try_for_each(|event| self.apply_fence(event))?;
@@ -63,6 +64,7 @@ impl World {
             .chain(self.host_due_ns.iter().copied())
             .chain(self.network.next_ns())
             .chain(self.registers.next_ns())
+            .chain(self.followups.next_ns())
             .chain(self.backends.next_ns(self.now_ns))
             .chain(self.line_resets.iter().map(|(at_ns, _)| *at_ns))
             .chain(self.nodes.iter().filter_map(|node| Some(node.repairs.front()?.0)))
@@ -260,11 +262,14 @@ impl World {
         }
         for decision in &outcome.decisions {
             self.record_decision(index, decision);
+            self.followups.note_event(self.now_ns, index, decision);
             self.check_takeover(index, decision)?;
             self.check_join(index, decision)?;
             self.check_conversion(index, decision)?;
         }
         self.plan.groups().try_for_each(|group| self.check_node(group, index))?;
+        self.plan.groups().try_for_each(|group| self.check_earlier_promise(group, index))?;
+        self.check_forwarders(index)?;
         let mut verdict = Ok(());
         for (at_ns, location, bytes) in outcome.sent {
             self.trace.frame(at_ns, location, Direction::Out, &bytes, "");
@@ -350,6 +355,9 @@ impl World {
         let run = run.incarnation.0;
         let promise =
             self.checker.node_sent(at_ns, frame, mtu, &directive, run, &mut self.coverage)?;
+        if let Some(latest) = self.checker.latest_promise.take() {
+            self.nodes[index].seen[group].promise = Some(latest);
+        }
         promise.map_or(Ok(()), |promise| self.check_promise(group, index, &promise))
     }
 }
