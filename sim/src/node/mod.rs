@@ -66,6 +66,7 @@ pub struct Process {
     /// Each configuration that the process has loaded, with its number, starting with the initial one.
     loaded: Vec<(u64, Machine)>,
     pub sizing: Option<u8>,
+    pub log_version: u16,
     acceptor: Arc<Acceptor>,
     check_queue: Sender<CommandJob>,
     /// The check commands that the node has started.
@@ -206,6 +207,7 @@ impl Process {
             control,
             loaded: vec![(0, machine.clone())],
             sizing: machine.sizing,
+            log_version: machine.log_version,
             acceptor,
             check_queue,
             check_commands,

@@ -79,8 +79,8 @@ pub enum Fault {
     Reload { node: usize, edition: u8 },
     /// An operator changes the sizes and timers in a node's file, and reloads or restarts the node.
     Resize { node: usize, sizing: u8, restarts: bool },
-    /// An operator installs a release with another log version, and restarts the node.
-    Install { node: usize, log_version: u16 },
+    /// An operator installs a release on all machines, and then restarts one node after the other, starting with `first`.
+    Install { log_version: u16, first: usize },
     /// A certificate hook reloads a node whose file has not changed.
     Renew { node: usize },
     /// An operator restores a node's first file, and reloads it with `--force`.

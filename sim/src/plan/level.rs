@@ -98,7 +98,9 @@ pub enum Level {
     ///
     /// A survivor's start does not excuse a world, because `world/outage` checks what it keeps, resets and sends.
     Outages,
-    /// Worlds of several levels whose nodes have different log versions, and are upgraded or rolled back in turn.
+    /// Worlds of several levels that are upgraded or rolled back across a log version, by the manual's procedure.
+    ///
+    /// Every third world has no fault, and must lose nothing.
     Upgrades,
     /// Clients of a relay fill the buffers and vanish, while the clients of another service must be served.
     Overload,

@@ -17,6 +17,8 @@ use crate::host::exchange::RELAY_PORT;
 use crate::node::trigger::Halt;
 use crate::time::{MS, S, US};
 
+pub(super) use clients::add_lasting_clients;
+
 /// The holder timeout that `holdfast init` writes.
 const SHORT_WAIT_NS: u64 = 3 * S;
 /// The holder timeout of a cluster with a single writer or a standby.
@@ -196,7 +198,7 @@ fn find_cluster(seed: u64, random: &mut Random) -> Plan {
     })
 }
 
-fn admits_all_clients(plan: &Plan) -> bool {
+pub(super) fn admits_all_clients(plan: &Plan) -> bool {
     let machine = &plan.machines[0];
     let mut services = machine.shard.services.iter();
     let mut backends = machine.shard.pools.iter().flat_map(|pool| &pool.backends);

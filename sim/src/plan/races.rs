@@ -66,7 +66,11 @@ fn keep_log_busy(plan: &mut Plan) {
     let work = Work::Echo { bytes: chunk * plan.faults_end_ns / pause_ns };
 
     plan.hosts.iter_mut().for_each(|host| host.jobs.clear());
-    plan.hosts[0].jobs.push(JobPlan::new(0, work, Behavior { chunk, pause_ns, ..Behavior::PROMPT }));
+    plan.hosts[0].jobs.push(JobPlan::new(
+        0,
+        work,
+        Behavior { chunk, pause_ns, ..Behavior::PROMPT },
+    ));
     for ((station, _), conditions) in &mut plan.lines {
         if *station == Station::Host(0) {
             (conditions.delay_ns, conditions.jitter_ns) = (200 * US, 0);

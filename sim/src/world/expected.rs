@@ -34,6 +34,22 @@ const EFFECTS: &[(&str, &[&str])] = &[
         ],
     ),
     (
+        "upgrades",
+        &[
+            "an upgrade by snapshot",
+            "a rollback by snapshot",
+            "forwarded connections changed the release",
+            "relayed connections changed the release",
+            "TLS connections changed the release",
+            "with three or more nodes",
+            "with groups",
+            "in host mode",
+            "in routed mode",
+            "without a fault",
+            "with faults",
+        ],
+    ),
+    (
         "outages",
         &[
             "only backups or the witness failed",

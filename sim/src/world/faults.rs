@@ -156,10 +156,7 @@ impl World {
                 let file = Machine { sizing: Some(sizing), ..self.plan.machines[node].clone() };
                 self.edit_file(node, file, restarts);
             }
-            Fault::Install { node, log_version } => {
-                self.plan.machines[node].log_version = log_version;
-                self.restart_unit(node);
-            }
+            Fault::Install { log_version, first } => self.install(log_version, first),
             Fault::Renew { node } => self.edit_file(node, self.plan.machines[node].clone(), false),
             Fault::RollBack { node } => self.roll_back(node),
             Fault::WallClockAhead { node, by_ms } => {

@@ -201,6 +201,8 @@ impl World {
             && successor.is_some_and(|next| self.nodes_differ(group, node, NAMES[next]))
         {
             Some(Excuse::Converted)
+        } else if was_primary && successor.is_some_and(|next| self.releases_differ(node, next)) {
+            Some(Excuse::Upgraded)
         } else {
             None
         }

@@ -35,6 +35,7 @@ impl World {
     pub(super) fn step(&mut self, limit_ns: u64) -> CheckResult {
         self.repair();
         self.inject_followups();
+        self.poll_upgrade()?;
         (0..self.nodes.len()).try_for_each(|index| self.poll_unit(index))?;
         let events = self.registers.poll(self.now_ns, self.now_ns >= self.idle_from_ns);
         events.into_iter().try_for_each(|event| self.apply_fence(event))?;
@@ -266,6 +267,7 @@ impl World {
             self.check_takeover(index, decision)?;
             self.check_join(index, decision)?;
             self.check_conversion(index, decision)?;
+            self.count_upgrade(index, decision);
         }
         self.plan.groups().try_for_each(|group| self.check_node(group, index))?;
         self.plan.groups().try_for_each(|group| self.check_earlier_promise(group, index))?;

@@ -43,6 +43,7 @@ impl World {
                 .or_else(difference)
                 .or_else(|| self.unfinished_change())
                 .or_else(|| self.undone_rollback())
+                .or_else(|| self.unfinished_upgrade())
                 .or_else(|| self.unfinished_transition())
             {
                 None => {

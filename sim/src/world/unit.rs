@@ -203,6 +203,7 @@ impl World {
                         "the restart of node {index} gave up while node {other} was on its way"
                     ));
                 }
+                self.note_failed_drain(index, &error)?;
                 // systemd would end the connections here, and the rest of the world would check nothing. A reload
                 // replaces the restart.
                 self.coverage.count("changes", "a restart found no successor");

@@ -59,6 +59,11 @@ pub(super) fn add(plan: &mut Plan, outage: &Outage, breaks_ns: u64, random: &mut
     add_host(plan, 64 << 10, newcomers.collect());
 }
 
+/// Adds a host with an active and an idle connection, which last until `end_ns`.
+pub fn add_lasting_clients(plan: &mut Plan, end_ns: u64) {
+    add_host(plan, 8 << 10, vec![trickling(end_ns), idle(end_ns)]);
+}
+
 /// Returns a client that keeps sending until `end_ns`.
 fn trickling(end_ns: u64) -> Client {
     let behavior = Behavior { chunk: CHUNK, pause_ns: PAUSE_NS, ..Behavior::PROMPT };
