@@ -76,3 +76,6 @@ pub fn probe_witness(setup: &Setup) -> Result<(), ProbeError> {
     }
     Err(error)
 }
+
+#[cfg(test)]
+mod tests;

@@ -2,6 +2,7 @@
 
 mod backup_timeout;
 mod forward_secrecy;
+mod leases;
 mod majority;
 mod many;
 mod outages;
