@@ -235,7 +235,6 @@ fn heartbeat(action: &Action, now_us: u64) -> Heartbeat {
             version: Version { generation: epoch, is_edit: bit(1) },
             restart: [RestartStage::None, RestartStage::Queued, RestartStage::Restarting]
                 [usize::from(action.view % 3)],
-            log_revision: controlplane::fields::CURRENT_GENERATION,
             ..Fields::default()
         },
         view: View {

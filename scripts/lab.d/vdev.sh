@@ -1,7 +1,7 @@
 # The virtual devices that a lab can use. This file is sourced by lab, demo and report.
 # shellcheck shell=bash
 
-# profile_of VDEV: prints the profile for the name of a driver or a profile. Older releases know only the profiles.
+# profile_of VDEV: prints the profile for the name of a driver or a profile.
 profile_of() {
     case $1 in
     net_af_packet | af_packet_dpdk) echo af_packet_dpdk ;;

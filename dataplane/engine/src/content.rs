@@ -57,14 +57,14 @@ impl SourceFile {
         }
     }
 
-    /// Makes the file unreachable by URL. The file keeps its number because connections inherited from an older release
-    /// may still be sending it.
+    /// Makes the file unreachable by URL. The file keeps its number, because snapshots refer to files by number and
+    /// 0.7.0 counts it.
     #[must_use]
     pub fn hidden(self) -> SourceFile {
         SourceFile { hidden: true, ..self }
     }
 
-    /// Numbers the file after all others, because an older release does not have it. The file may share its path with a
+    /// Numbers the file after all others, as 0.7.0 does. The file may share its path with a
     /// [hidden](Self::hidden) file.
     #[must_use]
     pub fn appended(self) -> SourceFile {

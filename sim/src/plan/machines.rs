@@ -17,7 +17,7 @@ const LEVELS: [Level; 4] = [Level::Mixed, Level::Mixed, Level::Tls, Level::Host]
 /// An operation on the register. While it is planned, crashed nodes restart, because it needs their votes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Transition {
-    /// Voters lose their disks. A `legacy` register was created by a release before 0.4.0.
+    /// Voters lose their disks. A `legacy` register starts from version 1 or 2 of `register.state`.
     Replacement { legacy: bool },
     /// The [sizing](super::Machine::sizing) 1 adds a witness to a pair. `delay_ns` is that of [`Register::Raft`].
     Witness { delay_ns: u64 },

@@ -52,7 +52,7 @@ struct Machine {
     disk: MemoryDisk,
     /// The disk as it was when the voter first knew a view.
     backup: Option<Vec<u8>>,
-    /// Whether the disk starts with the state of a release before 0.4.0.
+    /// Whether the disk starts with version 1 or 2 of `register.state`.
     is_legacy: bool,
     /// Whether the register counted the voter's votes when it last ran.
     is_member: bool,
