@@ -60,8 +60,8 @@ pub fn read(section: &PoolSection, key: &str, check: &mut Checker) -> Option<Rep
     let protocol = section.replay.protocol(Replay::Http);
     let is_on = protocol.is_some();
 
-    let mut replay = ReplaySettings::default();
-    replay.is_http = protocol == Some(Replay::Http);
+    let is_http = protocol == Some(Replay::Http);
+    let mut replay = ReplaySettings { is_http, ..ReplaySettings::default() };
     if let Some(kib) = section.replay_kib {
         let key = format!("{key}.replay_kib");
         let hint = "add replay = true, or remove replay_kib";

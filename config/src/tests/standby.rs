@@ -21,8 +21,7 @@ const TWO: &[(&str, &str)] = &[("10.77.0.11:80", ""), ("10.77.0.12:80", "")];
 fn standby_keys_become_options_and_are_compared_between_nodes() {
     let options = |keys| with_backends(keys, TWO).unwrap().cluster.pools[0].standby();
     assert_eq!([options(""), options("standby = false")], [None; 2]);
-    let mut default = StandbySettings::default();
-    default.waits_for_both = true;
+    let default = StandbySettings { waits_for_both: true, ..StandbySettings::default() };
     assert_eq!([options("standby = true"), options("standby = \"plain\"")], [Some(default); 2]);
     let keys = "standby = \"http\"\nstandby_release = \"both\"\nstandby_lag_kib = 64\nstandby_wait_ms = 250\n\
         standby_stateless = true";

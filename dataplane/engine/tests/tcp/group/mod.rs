@@ -107,8 +107,7 @@ fn queued_clients_are_reset_when_the_last_backend_goes_down() {
 fn standby_connections_count_toward_the_limit() {
     for is_stateless in [false, true] {
         let mut rig = rig(2, |config| {
-            let mut standby = StandbySettings::default();
-            standby.is_stateless = is_stateless;
+            let standby = StandbySettings { is_stateless, ..StandbySettings::default() };
             config.pools[0].mode = PoolMode::Standby(standby);
             limit_backends(config, 3);
         });

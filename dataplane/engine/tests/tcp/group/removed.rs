@@ -215,8 +215,7 @@ fn forwarded_client_leaves_a_removed_backend_even_without_redispatch() {
 
 #[test]
 fn clients_with_a_standby_survive_the_end_of_a_removed_backend() {
-    let mut standby = StandbySettings::default();
-    standby.is_stateless = true;
+    let standby = StandbySettings { is_stateless: true, ..StandbySettings::default() };
     let mut rig = rig(2, |config| {
         config.pools[0].mode = PoolMode::Standby(standby);
         config.pools[0].backends[0].name = "a".into();

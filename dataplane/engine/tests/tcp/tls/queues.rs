@@ -8,8 +8,7 @@ use super::rig::{FINISHED, FLIGHTS, HELLO, Rig, with_tls};
 use crate::support::{ECHO, HTTP, config, parse, peer::Peer};
 
 fn limited_to_two() -> Rig {
-    let mut options = TlsSettings::default();
-    options.max_handshakes = 2;
+    let options = TlsSettings { max_handshakes: 2, ..TlsSettings::default() };
     Rig::new(config(), options)
 }
 
@@ -105,8 +104,7 @@ fn client_that_has_left_the_queue_gets_no_signature() {
 
 #[test]
 fn full_queue_sends_no_syn_cookies() {
-    let mut options = TlsSettings::default();
-    options.max_handshakes = 2;
+    let options = TlsSettings { max_handshakes: 2, ..TlsSettings::default() };
     let config = config().with(|it| it.services.iter_mut().for_each(|it| it.cookies_above = 0));
     let settings = with_tls(config.clone(), Some(options)).build().unwrap();
     let syn = Peer::new(config.clone(), ECHO).packet(Flags::SYN, 0, 0, &[], Options::default());

@@ -30,8 +30,7 @@ fn prepare(
     backends: [Script; 2],
 ) -> Scenario {
     let mut scenario = Scenario::new(config(), request, backends);
-    let mut standby = StandbySettings::default();
-    standby.max_lag_bytes = LAG as u32;
+    let mut standby = StandbySettings { max_lag_bytes: LAG as u32, ..StandbySettings::default() };
     change(&mut standby);
     scenario.set_mode(PoolMode::Standby(standby));
     scenario
