@@ -102,7 +102,7 @@ impl<R: Register> Node<R> {
         if self.members[group].decide(now_us, report) {
             self.rollout.adopt(now_us, group, &mut self.members);
             self.rollout.step(now_us, &mut self.members);
-            self.members[group].publish(now_us, report, emit);
+            self.members[group].publish(now_us, emit);
         }
         self.directive(group)
     }

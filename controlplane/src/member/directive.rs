@@ -4,18 +4,20 @@ use contract::{Directive, GateMode, MAX_PEERS, Majority, PeerLog, Role, Votes};
 
 use crate::register::Register;
 
-use super::{Activity, Lan, Member, Partner, Phase, context};
+use super::lan::Lan;
+use super::{Activity, Member, Partner, Phase, facts};
 
 impl<R: Register> Member<R> {
     /// Translates the current phase into the workers' instructions. Routed mode completes them.
     pub(super) fn build_directive(&self, now_us: u64) -> Directive {
+        let (facts, rules) = (facts!(self, now_us), &self.rules);
         let mut logs = [None; MAX_PEERS];
         let mut quiesce = false;
         let mut converts_to = 0;
         let mut majority = Majority::NONE;
 
-        let role = match self.phase {
-            Phase::Starting { .. } | Phase::Forming(_) | Phase::Spare(_) => Role::Spare,
+        let role = match self.role.phase {
+            Phase::Starting | Phase::Forming(_) | Phase::Spare(_) => Role::Spare,
             Phase::Joining(primary) => {
                 let log = self.log_with(primary, false, Votes::NONE);
                 logs[primary.index.as_usize()] = Some(log);
@@ -24,47 +26,44 @@ impl<R: Register> Member<R> {
             Phase::Backup(primary) => {
                 let log = self.log_with(primary, false, Votes::NONE);
                 logs[primary.index.as_usize()] = Some(log);
-                majority = self.majority_directive(primary);
+                majority = facts.majority_directive(primary);
                 Role::Backup
             }
             Phase::Primary(serving) => {
                 for (partner, required) in serving.logs() {
-                    let votes = self.votes(serving, partner, required);
+                    let votes = rules.removals.votes(serving, partner, required);
                     logs[partner.index.as_usize()] = Some(self.log_with(partner, required, votes));
                 }
-                majority.removal = self.removal_number();
+                majority.removal = rules.removals.number();
 
                 if let Activity::SwitchingOver(switchover) = serving.activity {
                     quiesce = switchover.is_quiescing();
                     converts_to = switchover.converts_to.unwrap_or(0);
                 }
 
-                let waits = serving.logs().any(|(_, required)| required);
+                let waits = serving.waits_for_a_partner();
                 Role::Primary(if waits { GateMode::Confirmed } else { GateMode::Open })
             }
         };
 
         Directive {
-            epoch: self.register.view().epoch,
+            epoch: facts.view.epoch,
             role,
-            silent: self.last_poll.silence.is_some(),
-            keeps_forwarding: self
-                .last_poll
-                .silence
-                .is_some_and(|silence| silence.keeps_forwarding),
+            silent: self.tenure.silence.is_some(),
+            keeps_forwarding: self.tenure.silence.is_some_and(|silence| silence.keeps_forwarding),
             logs,
-            quiesce: if quiesce { self.switchovers.attempts } else { 0 },
-            forward_to: self.forward_to(now_us),
+            quiesce: if quiesce { rules.switchovers.attempts } else { 0 },
+            forward_to: rules.switchovers.forward_to(&facts),
             probe_lan: Lan::should_probe(
-                context!(self, now_us),
-                self.isolation.testing_since_us().is_some(),
+                &facts,
+                self.health.isolation.testing_since_us().is_some(),
             ),
-            measure_loss: !self.config.shared_path && self.loss.is_testing(),
-            vip_probe_interval_us: self.vip_probe_interval_us(now_us),
+            measure_loss: !self.config.shared_path && self.health.loss.is_testing(),
+            vip_probe_interval_us: rules.startup.probe.interval_us(&facts),
             majority,
             settings: self.settings,
             converts_to,
-            primary: self.serving_peer(now_us),
+            primary: facts.serving_peer(self.last_poll.directive.primary),
             routed: None,
         }
     }

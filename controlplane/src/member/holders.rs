@@ -10,7 +10,7 @@
 //! A holder that reports itself as blocked counts as unresponsive. `lease.rs` describes how a holder that is still running reacts.
 
 use arrayvec::ArrayVec;
-use contract::{Epoch, Incarnation, Report};
+use contract::{Epoch, Incarnation};
 
 use crate::events::{Event, EventQueue};
 use crate::identity::NodeId;
@@ -40,8 +40,6 @@ pub(super) struct Holders {
     /// When the holder timeout expires, while it is running or has expired.
     gives_up_us: Option<u64>,
     has_given_up: bool,
-    /// The incarnation that this node last logged as waiting for.
-    awaited: Option<NodeId>,
     /// Incarnations that an operator has declared dead.
     assumed_ended: ArrayVec<Incarnation, MAX_IN_SYNC>,
 }
@@ -83,16 +81,10 @@ impl Holders {
     }
 
     /// Runs the holder timeout. `is_candidate` means that this node could serve, but cannot take over.
-    pub fn update(
-        &mut self,
-        context: &Context<'_>,
-        report: &Report,
-        is_candidate: bool,
-        events: &mut EventQueue,
-    ) {
-        let now_us = context.now_us;
+    pub fn update(&mut self, context: &Context<'_>, is_candidate: bool, events: &mut EventQueue) {
+        let Context { now_us, report, .. } = *context;
         let had_given_up = std::mem::take(&mut self.has_given_up);
-        self.timeout_us = applicable_timeout_us(context, report);
+        self.timeout_us = applicable_timeout_us(context);
 
         let holder = if is_candidate { self.unresponsive(context) } else { None };
         let (Some(holder), Some(timeout_us)) = (holder, self.timeout_us) else {
@@ -123,7 +115,7 @@ impl Holders {
                 && !self.has_lost_state(context, node)
         };
         let applies = context.is_binding()
-            && context.health.has_majority
+            && context.quorum.has_majority
             && self.unlisted(context).is_none()
             && !context.peers.may_have_rejected_peer(context.now_us)
             && !context.view.in_sync.iter().any(is_responsive);
@@ -137,8 +129,8 @@ impl Holders {
     }
 
     /// Returns whether there has been no sign of any peer for so long that this node may start alone.
-    pub fn lone_start_elapsed(&self, context: &Context<'_>, report: &Report) -> bool {
-        let Context { now_us, config, peers, .. } = *context;
+    pub fn lone_start_elapsed(&self, context: &Context<'_>) -> bool {
+        let Context { now_us, config, peers, report, .. } = *context;
 
         // After a boot, an appliance's switch ports may still block, and a fence could hit a peer that is booting too.
         let is_oriented = context.view.epoch.0 > 0
@@ -202,25 +194,14 @@ impl Holders {
         context.is_binding() && self.possible(context).is_some()
     }
 
-    /// Logs that this node is waiting for a possible holder, once per incarnation. A short timeout needs no action.
-    pub fn log_wait(&mut self, context: &Context<'_>, report: &Report, events: &mut EventQueue) {
-        let now_us = context.now_us;
-        if !context.is_binding()
-            || !self.lone_start_elapsed(context, report)
-            || self.timeout_us.is_some_and(|timeout_us| timeout_us < LONG_TIMEOUT_US)
-                && self.gives_up_us.is_some()
-            || context.peers.may_have_rejected_peer(now_us)
-        {
-            return;
-        }
-        let holder = self.possible(context);
-        if holder != self.awaited {
-            self.awaited = holder;
-            if let Some(holder) = holder {
-                let left_us = self.left_us(now_us);
-                events.push(now_us, Event::AwaitingHolder { holder, left_us });
-            }
-        }
+    /// Returns whether an operator should know that this node waits. A short timeout needs no action.
+    pub fn is_wait_notable(&self, context: &Context<'_>) -> bool {
+        let ends_soon = self.timeout_us.is_some_and(|timeout_us| timeout_us < LONG_TIMEOUT_US)
+            && self.gives_up_us.is_some();
+        context.is_binding()
+            && self.lone_start_elapsed(context)
+            && !ends_soon
+            && !context.peers.may_have_rejected_peer(context.now_us)
     }
 
     /// Treats `incarnation` as dead without proof, so that this node stops waiting for it and can start fresh.
@@ -231,14 +212,14 @@ impl Holders {
 }
 
 /// Returns the configured timeout, unless it is short and that would be unsafe.
-fn applicable_timeout_us(context: &Context<'_>, report: &Report) -> Option<u64> {
+fn applicable_timeout_us(context: &Context<'_>) -> Option<u64> {
     let configured_us = context.config.holder_timeout_us?;
     if configured_us >= LONG_TIMEOUT_US {
         return Some(configured_us);
     }
 
     // The holder may have chosen another writer, or marked one as stale.
-    if report.has_writers {
+    if context.report.has_writers {
         return Some(WRITERS_TIMEOUT_US);
     }
     Some(configured_us.max(MIN_CEILINGS * context.config.detection_ceiling_us))

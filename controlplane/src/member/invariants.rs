@@ -1,24 +1,21 @@
 //! The invariants of the role logic. Builds with debug assertions check them after every decision, and so does the
 //! simulator in any build.
 
-use contract::{GateMode, Role};
+use contract::{Directive, GateMode, Role};
 
-use crate::register::Register;
+use super::decision::Intent;
+use super::{Activity, Facts, Phase};
 
-use super::change::Intent;
-use super::{Activity, Member, Phase};
-
-impl<R: Register> Member<R> {
-    /// Checks the result of [`Self::publish`].
+impl Facts<'_> {
+    /// Checks the result of a poll.
     ///
     /// # Panics
     /// Panics if an invariant is violated.
-    pub(super) fn check_invariants(&self) {
-        let view = self.register.view();
-        let directive = &self.last_poll.directive;
+    pub fn check_invariants(&self, directive: &Directive) {
+        let view = self.view;
         let logs = directive.logs.iter().flatten().count();
 
-        assert!(directive.silent || self.quarantine.is_none(), "a quarantined node may send");
+        assert!(directive.silent || !self.is_quarantined(), "a quarantined node may send");
         if directive.keeps_forwarding {
             let is_primary = matches!(directive.role, Role::Primary(_));
             assert!(
@@ -26,20 +23,17 @@ impl<R: Register> Member<R> {
                 "a node forwards without a claim or a lease"
             );
         }
-        if let Some(change) = &self.pending_change {
+        if let Some(change) = self.pending {
             let is_switchover = matches!(change.intent, Intent::Switchover(_));
             assert!(
                 is_switchover || change.next.primary == Some(self.me),
                 "a proposal names another primary"
             );
-            assert!(
-                change.fence_cleared || self.register.has_fence(),
-                "a proposal waits for a missing fence"
-            );
+            assert!(change.fence_cleared || self.has_fence, "a proposal waits for a missing fence");
         }
 
-        match self.phase {
-            Phase::Primary(_) if self.promotion.is_some() => {
+        match *self.phase {
+            Phase::Primary(_) if self.role.is_promoted() => {
                 assert_eq!(
                     logs, 0,
                     "a promoted node has a partner that the register does not know"
@@ -65,12 +59,9 @@ impl<R: Register> Member<R> {
                 assert_eq!(logs, 1, "a backup follows exactly one log");
             }
             Phase::Joining(primary) => {
-                assert!(
-                    primary.log <= view.epoch || self.register.is_inherited(),
-                    "a join precedes its view"
-                );
+                assert!(primary.log <= view.epoch || self.is_inherited, "a join precedes its view");
             }
-            Phase::Starting { .. } | Phase::Forming(_) | Phase::Spare(_) => {
+            Phase::Starting | Phase::Forming(_) | Phase::Spare(_) => {
                 assert_eq!(
                     (directive.role, logs),
                     (Role::Spare, 0),

@@ -68,7 +68,7 @@ impl Isolation {
 
     /// Returns whether the network has failed beyond doubt. A register that does not respond either removes the doubt.
     pub fn is_conclusive(&self, context: &Context<'_>) -> bool {
-        self.is_cut_off() || self.has_failed() && !context.health.has_majority
+        self.is_cut_off() || self.has_failed() && !context.quorum.has_majority
     }
 
     /// Returns whether a peer may have continued without this node, and has had no chance to report it.
@@ -100,17 +100,17 @@ impl Isolation {
     }
 
     /// Starts or ends the test.
-    pub fn update(&mut self, context: &Context<'_>, is_promoted: bool) {
+    pub fn update(&mut self, context: &Context<'_>) {
         let is_primary = matches!(context.phase, Phase::Primary(_));
         let serves_alone =
             matches!(context.phase, Phase::Primary(serving) if serving.logs().next().is_none());
         let (is_needed, is_advisory) = match (context.is_binding(), context.config.shared_path) {
-            (true, true) => (is_primary && !context.health.has_majority, true),
+            (true, true) => (is_primary && !context.quorum.has_majority, true),
             (true, false) => (true, serves_alone),
             (false, _) => (!serves_alone, false),
         };
 
-        let is_enabled = context.config.lan_watch && !is_promoted;
+        let is_enabled = context.config.lan_watch && !context.role.is_promoted();
         if is_needed
             && is_enabled
             && context.peers.iter().all(|peer| has_lost_contact(context, peer))

@@ -103,13 +103,8 @@ impl Lan {
     }
 
     /// Returns the result, if there is one yet, of an appliance's test that began at `since_us`.
-    pub fn connectivity(
-        &self,
-        context: &Context<'_>,
-        report: &Report,
-        since_us: u64,
-    ) -> Option<Connectivity> {
-        match (self.state, report.lan) {
+    pub fn connectivity(&self, context: &Context<'_>, since_us: u64) -> Option<Connectivity> {
+        match (self.state, context.report.lan) {
             _ if self.is_cut_off(context) => Some(Connectivity::CutOff),
             _ if self.carrier_lost_us(context).is_some() => None,
             (_, None) => (context.now_us >= since_us + context.config.heartbeat_us)
@@ -123,8 +118,8 @@ impl Lan {
 
     /// Updates the LAN state from the carrier and the probe results. A lost LAN stays lost until it is proven to work
     /// or the carrier returns.
-    pub fn update(&mut self, context: &Context<'_>, report: &Report, events: &mut EventQueue) {
-        let now_us = context.now_us;
+    pub fn update(&mut self, context: &Context<'_>, events: &mut EventQueue) {
+        let Context { now_us, report, .. } = *context;
         let no_carrier = self.carrier_lost_us(context).is_some_and(|at_us| now_us >= at_us);
         let had_no_carrier = std::mem::replace(&mut self.no_carrier, no_carrier);
         let probed =

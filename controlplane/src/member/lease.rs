@@ -69,11 +69,11 @@ impl Lease {
 
     /// Returns whether a primary must propose its view again.
     pub fn is_renewal_due(&self, context: &Context<'_>) -> bool {
-        let since_us = self.renewed_us.max(context.role_since_us);
+        let since_us = self.renewed_us.max(context.role.since_us);
         self.is_suspended
             || context.now_us > since_us + self.length_us * 2 / 5
                 && context.register == RegisterKind::Binding
-                && context.health.has_majority
+                && context.quorum.has_majority
                 && may_be_missed(context)
     }
 }

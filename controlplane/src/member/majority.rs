@@ -29,15 +29,13 @@
 //!   earlier steps and could not supply them to other backups.
 
 use arrayvec::ArrayVec;
-use contract::{MAX_PEERS, Majority, PeerLog, Report, Votes, majority_of};
+use contract::{MAX_PEERS, Majority, PeerLog, Votes, majority_of};
 
-use crate::events::{AbortReason, Event, SpareReason, Suspicion};
 use crate::identity::NodeId;
-use crate::register::Register;
 
-use super::change::Intent;
+use super::decision::{Decision, Intent};
 use super::partners::LostBackups;
-use super::{Activity, Member, Partner, Partners, Phase, Serving, context};
+use super::{Activity, Context, Facts, Partner, Serving};
 
 /// A primary's plan to remove backups, which has not been proposed or not been decided yet.
 #[derive(Debug, Clone, Copy)]
@@ -47,136 +45,111 @@ struct RemovalPlan {
     lost: LostBackups,
 }
 
-/// The state of a backup that has stopped confirming the log.
-#[derive(Debug, Clone, Copy)]
-struct Frozen {
-    since_us: u64,
-    /// Whether the wait for the other backups has been logged.
-    reported: bool,
-}
-
 #[derive(Debug, Default)]
-pub(super) struct MajorityState {
-    frozen: Option<Frozen>,
-    removal: Option<RemovalPlan>,
+pub(super) struct Removals {
+    plan: Option<RemovalPlan>,
     plans: u32,
 }
 
-impl MajorityState {
-    pub fn frozen_since_us(&self) -> Option<u64> {
-        self.frozen.map(|frozen| frozen.since_us)
+impl Removals {
+    /// Plans the removal of the `lost` backups, and proposes it once a majority of the remaining nodes holds the input
+    /// for all released packets.
+    pub fn prepare(
+        &mut self,
+        context: &Context<'_>,
+        serving: Serving,
+        lost: LostBackups,
+    ) -> Option<Decision> {
+        let Some(plan) = self.plan.filter(|plan| plan.lost.has_same_nodes(lost)) else {
+            self.plans += 1;
+            self.plan = Some(RemovalPlan { number: self.plans, lost });
+            return None;
+        };
+
+        let rest = serving.backups.iter().filter(|partner| !lost.has(*partner));
+        let is_ready = context.report.removal_ready == plan.number;
+        is_ready.then(|| Decision::Propose(rest.collect(), Intent::Remove { lost }))
     }
 
-    /// Discards the state that does not apply to the new `phase`.
-    pub fn enter(&mut self, phase: &Phase) {
-        self.frozen = None;
-        self.removal = self.removal.filter(|_| matches!(phase, Phase::Primary(_)));
+    pub fn clear(&mut self) {
+        self.plan = None;
+    }
+
+    /// Returns the number of the current removal plan, or 0 if there is none.
+    pub fn number(&self) -> u32 {
+        self.plan.map_or(0, |plan| plan.number)
+    }
+
+    /// Returns the sets in which the confirmations of `partner` count toward a majority.
+    pub fn votes(&self, serving: Serving, partner: Partner, required: bool) -> Votes {
+        let in_sync = serving.backups.get(partner.index).is_some();
+        let removing = matches!(serving.activity, Activity::Removing { .. });
+        match (in_sync, required) {
+            (true, _) => {
+                let leaves = self.plan.is_some_and(|plan| plan.lost.has(partner));
+                Votes { now: true, next: !leaves }
+            }
+            (false, true) => Votes { now: removing, next: true },
+            (false, false) => Votes::NONE,
+        }
     }
 }
 
-impl<R: Register> Member<R> {
+impl Facts<'_> {
     /// Returns how many other backups must send their log tails before a backup may take over.
-    fn tails_needed(&self) -> usize {
-        let nodes = self.register.view().in_sync.len();
+    pub fn tails_needed(&self) -> usize {
+        let nodes = self.view.in_sync.len();
         if self.config.by_majority { nodes.saturating_sub(majority_of(nodes)) } else { 0 }
     }
 
-    /// Returns whether this backup, which suspects its primary, may propose a takeover now.
-    pub(super) fn may_take_over(
-        &mut self,
-        now_us: u64,
-        primary: Partner,
-        suspicion: Suspicion,
-        report: &Report,
-    ) -> bool {
-        let needed = self.tails_needed();
-        if needed == 0 {
-            return true;
-        }
-        let Some(frozen) = self.majority.frozen else {
-            self.freeze(now_us, primary, suspicion);
-            return false;
-        };
-        let received = self
-            .other_backups(primary)
-            .iter()
-            .filter(|node| self.has_sent_tail(node, report))
-            .count();
-        if received >= needed {
-            return true;
-        }
-        if self.holders.has_given_up() || self.is_unrecoverable(now_us, primary, needed, report) {
-            self.become_spare(now_us, SpareReason::Incomplete);
-            return false;
-        }
-        let for_us = now_us.saturating_sub(frozen.since_us);
-        if for_us > self.config.detection_ceiling_us && !frozen.reported {
-            self.majority.frozen = Some(Frozen { reported: true, ..frozen });
-            self.events.push(now_us, Event::AwaitingTails { needed: needed - received });
-        }
-        false
-    }
-
-    fn freeze(&mut self, now_us: u64, primary: Partner, suspicion: Suspicion) {
-        self.majority.frozen = Some(Frozen { since_us: now_us, reported: false });
-        self.note_suspicion(now_us, primary);
-        self.peers.expedite_heartbeat(now_us);
-        self.dirty = true;
-        self.events.push(now_us, Event::Frozen { primary: primary.id.name, suspicion });
+    /// Returns how many more log tails this backup needs.
+    pub fn missing_tails(&self, primary: Partner) -> usize {
+        let others = self.other_backups(primary);
+        let received = others.iter().filter(|node| self.has_sent_tail(node)).count();
+        self.tails_needed().saturating_sub(received)
     }
 
     fn other_backups(&self, primary: Partner) -> ArrayVec<NodeId, MAX_PEERS> {
-        let view = self.register.view();
+        let view = self.view;
         let others = view.in_sync.iter().filter(|node| **node != self.me && **node != primary.id);
         others.copied().take(MAX_PEERS).collect()
     }
 
     /// Returns whether the backup `node` has sent its entire log tail in the current view.
-    fn has_sent_tail(&self, node: &NodeId, report: &Report) -> bool {
+    fn has_sent_tail(&self, node: &NodeId) -> bool {
         let peer = self.peers.index_of(node.name);
         let id = peer.and_then(|index| self.peers[index].id());
-        let epoch = peer.and_then(|index| report.exchanged[index.as_usize()]);
-        id == Some(*node) && epoch == Some(self.register.view().epoch)
+        let epoch = peer.and_then(|index| self.report.exchanged[index.as_usize()]);
+        id == Some(*node) && epoch == Some(self.view.epoch)
     }
 
     /// Returns whether the primary and so many backups are lost that no node can supply the missing records.
-    fn is_unrecoverable(
-        &self,
-        now_us: u64,
-        primary: Partner,
-        needed: usize,
-        report: &Report,
-    ) -> bool {
+    pub fn is_unrecoverable(&self, primary: Partner) -> bool {
         let can_supply = |node: &NodeId| {
-            self.has_sent_tail(node, report)
-                || !self.holders.has_lost_state(context!(self, now_us), node)
+            self.has_sent_tail(node) || !self.tenure.holders.has_lost_state(self, node)
         };
         let others = self.other_backups(primary);
-        self.holders.has_lost_state(context!(self, now_us), &primary.id)
-            && others.iter().filter(|node| can_supply(node)).count() < needed
-    }
-
-    pub(super) fn is_frozen(&self) -> bool {
-        self.majority.frozen.is_some()
+        self.tenure.holders.has_lost_state(self, &primary.id)
+            && others.iter().filter(|node| can_supply(node)).count() < self.tails_needed()
     }
 
     /// Describes what this backup is waiting for, or returns `None` if it is not frozen.
-    pub(super) fn frozen_reason(&self) -> Option<String> {
+    pub fn frozen_reason(&self) -> Option<String> {
         let needed = self.tails_needed();
         let what =
             "the primary is suspected to have failed; waiting for log tails before taking over";
-        self.majority.frozen.map(|_| {
+        self.role.frozen_since_us.map(|_| {
             format!("{what}: needed from {needed} of the other backups in the in-sync set")
         })
     }
 
     /// Returns the part of a backup's directive that concerns the majority commit rule.
-    pub(super) fn majority_directive(&self, primary: Partner) -> Majority {
+    pub fn majority_directive(&self, primary: Partner) -> Majority {
         let mut tails = [None; MAX_PEERS];
-        if !self.is_frozen() {
+        if !self.role.is_frozen() {
             return Majority::NONE;
         }
-        let view = self.register.view();
+        let view = self.view;
         for node in self.other_backups(primary) {
             let Some(index) = self.peers.index_of(node.name) else { continue };
             let peer = &self.peers[index];
@@ -198,58 +171,5 @@ impl<R: Register> Member<R> {
             }
         }
         Majority { removal: 0, frozen: true, tails }
-    }
-
-    /// Plans the removal of the `lost` backups, and proposes it once a majority of the remaining nodes holds the input
-    /// for all released packets.
-    pub(super) fn prepare_removal(
-        &mut self,
-        now_us: u64,
-        serving: Serving,
-        lost: LostBackups,
-        report: &Report,
-    ) {
-        if let Activity::Admitting { partner, gated: true } = serving.activity {
-            // The joining node may lack records that only the lost backups have confirmed.
-            self.abort_admission(now_us, partner, AbortReason::RemovalPending);
-            return;
-        }
-        let removal = self.majority.removal.filter(|removal| removal.lost.has_same_nodes(lost));
-        match removal {
-            None => {
-                self.majority.plans += 1;
-                self.majority.removal = Some(RemovalPlan { number: self.majority.plans, lost });
-                self.dirty = true;
-            }
-            Some(RemovalPlan { number, .. }) if report.removal_ready == number => {
-                let rest = serving.backups.iter().filter(|partner| !lost.has(*partner));
-                let rest: Partners = rest.collect();
-                self.propose(now_us, &rest.ids(), Intent::Remove { lost });
-            }
-            Some(_) => {}
-        }
-    }
-
-    pub(super) fn clear_removal_plan(&mut self) {
-        self.dirty |= self.majority.removal.take().is_some();
-    }
-
-    /// Returns the number of the current removal plan, or 0 if there is none.
-    pub(super) fn removal_number(&self) -> u32 {
-        self.majority.removal.map_or(0, |removal| removal.number)
-    }
-
-    /// Returns the sets in which the confirmations of `partner` count toward a majority.
-    pub(super) fn votes(&self, serving: Serving, partner: Partner, required: bool) -> Votes {
-        let in_sync = serving.backups.get(partner.index).is_some();
-        let removing = matches!(serving.activity, Activity::Removing { .. });
-        match (in_sync, required) {
-            (true, _) => {
-                let leaves = self.majority.removal.is_some_and(|removal| removal.lost.has(partner));
-                Votes { now: true, next: !leaves }
-            }
-            (false, true) => Votes { now: removing, next: true },
-            (false, false) => Votes::NONE,
-        }
     }
 }

@@ -1,4 +1,4 @@
-//! The interface between a member and the node's [rollout](crate::rollout), and the switchovers that it requests.
+//! The interface between a member and the node's [rollout](crate::rollout).
 
 use contract::{MAX_PEERS, PeerIndex};
 
@@ -12,9 +12,8 @@ use crate::node_state::NodeState;
 use crate::peers::Peers;
 use crate::register::{Register, RegisterKind};
 use crate::rollout::Offer;
-use crate::status::SwitchoverBy;
 
-use super::{Activity, Member, Phase, Routing, Serving, Tolerance};
+use super::{Activity, Context, Decision, Member, Phase, Serving};
 
 /// How long a peer with a different configuration is expected to be restarting with this node's.
 const RESTART_US: u64 = 10_000_000;
@@ -72,19 +71,23 @@ impl<R: Register> Member<R> {
     pub(crate) fn standing(&self) -> Standing<'_> {
         let mut in_sync = [false; MAX_PEERS];
         for (index, in_sync) in self.peers.indices().zip(&mut in_sync) {
-            *in_sync = match self.phase {
+            *in_sync = match self.role.phase {
                 Phase::Primary(serving) => serving.backups.get(index).is_some(),
-                _ => self.peers[index].id().is_some_and(|id| self.register.view().has(id)),
+                _ => self.peers[index].id().is_some_and(|id| self.view().has(id)),
             };
         }
         Standing {
             number: self.config.group.into(),
-            state: self.state(),
-            is_idle: self.pending_change.is_none()
-                && matches!(self.phase, Phase::Primary(Serving { activity: Activity::Idle, .. })),
-            is_promoted: self.promotion.is_some(),
-            has_handed_over: matches!(self.phase, Phase::Spare(SpareReason::HandedOver)),
+            state: self.role.phase.state(),
+            is_idle: self.proposer.pending().is_none()
+                && matches!(
+                    self.role.phase,
+                    Phase::Primary(Serving { activity: Activity::Idle, .. })
+                ),
+            is_promoted: self.role.is_promoted(),
+            has_handed_over: matches!(self.role.phase, Phase::Spare(SpareReason::HandedOver)),
             unconfirmed_since_us: self
+                .rules
                 .switchovers
                 .last
                 .as_ref()
@@ -92,8 +95,8 @@ impl<R: Register> Member<R> {
                 .and_then(|last| last.handed_over_us),
             in_sync,
             settings: self.settings,
-            register: self.register.kind(),
-            faults: self.fitness.own.faults,
+            register: self.proposer.register.kind(),
+            faults: self.health.faults(),
             peers: &self.peers,
         }
     }
@@ -110,10 +113,10 @@ impl<R: Register> Member<R> {
             return;
         }
         if (before.drained, before.successor) != (mandate.drained, mandate.successor) {
-            self.switchovers.backoff = Backoff::default();
+            self.rules.switchovers.backoff = Backoff::default();
         }
-        if !mandate.drained && matches!(self.phase, Phase::Spare(SpareReason::Drained)) {
-            self.become_spare(now_us, SpareReason::PeerServing);
+        if !mandate.drained && matches!(self.role.phase, Phase::Spare(SpareReason::Drained)) {
+            self.apply(now_us, Some(Decision::BecomeSpare(SpareReason::PeerServing)));
         }
         self.peers.offered = manifests.map(|manifests| manifests.map(Manifest::clone));
         self.dirty = true;
@@ -130,36 +133,13 @@ impl<R: Register> Member<R> {
 
     /// Returns the number of a configuration to which a conversion has failed in a way that is likely to recur, and why.
     pub(crate) fn take_failed_conversion(&mut self) -> Option<(u64, &'static str)> {
-        self.switchovers.failed_conversion.take()
+        self.rules.switchovers.failed_conversion.take()
     }
+}
 
-    /// Starts the switchover that the mandate requires, once a peer is ready. Returns whether it did.
-    pub(super) fn try_mandated_switchover(&mut self, now_us: u64, serving: Serving) -> bool {
-        if !self.switchovers.backoff.is_due(now_us) {
-            return false;
-        }
-        let named = self.mandate.successor.filter(|successor| successor.is_approved).and_then(
-            |successor| {
-                let ready =
-                    self.can_serve(now_us, serving, successor.peer, Tolerance::Leaving).ok();
-                ready.filter(|(_, by)| *by == SwitchoverBy::Snapshot || !successor.restarts)
-            },
-        );
-        let may_leave =
-            self.mandate.drained && self.routing.as_ref().is_none_or(Routing::may_leave);
-        let any = || {
-            may_leave
-                .then(|| self.successor(now_us, serving, None, Tolerance::Leaving).ok())
-                .flatten()
-        };
-        named
-            .or_else(any)
-            .map(|(partner, by)| self.start_switchover(now_us, serving, partner, by))
-            .is_some()
-    }
-
+impl Context<'_> {
     /// Returns the digests of the peer's configuration if a switchover would convert the state to it.
-    pub(super) fn conversion_target(&self, index: PeerIndex) -> Option<Digests> {
+    pub fn conversion_target(&self, index: PeerIndex) -> Option<Digests> {
         let target = self
             .mandate
             .successor_at(index)
@@ -170,17 +150,17 @@ impl<R: Register> Member<R> {
     }
 
     /// Returns whether the peer is probably restarting by itself, and will then be able to take over.
-    pub(super) fn awaits_restart_of(&self, now_us: u64, index: PeerIndex) -> bool {
+    pub fn awaits_restart_of(&self, index: PeerIndex) -> bool {
         let peer = &self.peers[index];
-        let is_new = peer.known_since_us().is_some_and(|at_us| now_us < at_us + RESTART_US);
+        let is_new = peer.known_since_us().is_some_and(|at_us| self.now_us < at_us + RESTART_US);
         self.mandate.successor_at(index).is_some()
             || is_new && peer.heartbeat().is_some_and(|beat| self.peers.can_align_with(beat))
     }
 
-    pub(super) fn heartbeat_interval_us(&self) -> u64 {
+    pub fn heartbeat_interval_us(&self) -> u64 {
         let is_converting = |index: PeerIndex| {
             self.conversion_target(index).is_some()
-                || self.state() != NodeState::Primary
+                || self.phase.state() != NodeState::Primary
                     && self.peers[index]
                         .heartbeat()
                         .is_some_and(|beat| self.peers.is_selected_by(beat))
@@ -191,8 +171,8 @@ impl<R: Register> Member<R> {
         }
     }
 
-    /// Returns whether this spare's difference from a peer is about to be resolved, so that it needs no report.
-    pub(super) fn expects_to_align(&self) -> bool {
+    /// Returns whether this spare's difference from a peer is about to be resolved, so that it needs no self.report.
+    pub fn expects_to_align(&self) -> bool {
         let mut beats = self.peers.iter().filter_map(|peer| peer.heartbeat());
         !self.mandate.cannot_follow
             && beats.any(|beat| !beat.state.holds_nothing() && self.peers.can_align_with(beat))

@@ -14,18 +14,19 @@
 
 use contract::PeerIndex;
 
-use crate::register::{Register, RegisterKind};
+use crate::peers::{Peer, Peers};
+use crate::register::Register;
+use crate::register::RegisterKind::{self, Binding, New, Pair};
 
-use super::Member;
+use super::{Context, Phase, Proposer};
 
-impl<R: Register> Member<R> {
+impl<R: Register> Proposer<R> {
     /// Passes the view in a peer's newest heartbeat to the register, if it applies to this node.
-    pub(super) fn observe_view_of(&mut self, index: PeerIndex) {
-        use RegisterKind::{Binding, New, Pair};
-        let peer = &self.peers[index];
+    pub fn observe_view_of(&mut self, peers: &Peers, index: PeerIndex, phase: &Phase) {
+        let peer = &peers[index];
         let Some(beat) = peer.heartbeat() else { return };
         let applies = match (self.register.kind(), beat.register) {
-            (New, Some(Pair)) if !self.state().holds_service() && self.pending_change.is_none() => {
+            (New, Some(Pair)) if !phase.state().holds_service() && self.pending().is_none() => {
                 return self.register.inherit(&beat.view);
             }
             (New, Some(New)) if beat.view.epoch > self.register.view().epoch => {
@@ -40,19 +41,20 @@ impl<R: Register> Member<R> {
             // reloaded.
             _ => {
                 peer.id().is_some_and(|id| self.register.view().has(id))
-                    || beat.config_digest == *self.peers.identity().config.digest()
+                    || beat.config_digest == *peers.identity().config.digest()
             }
         };
         if applies {
             self.register.observe(&beat.view);
         }
     }
+}
 
+impl Context<'_> {
     /// Returns whether the peer may serve under the other register, so that this node must not start fresh.
-    pub(super) fn awaits_other_register(&self) -> bool {
-        use RegisterKind::{Binding, New, Pair};
-        self.peers.iter().any(|peer| match (self.register.kind(), peer.heartbeat()) {
-            (New, None) => !self.register.is_declared_new(),
+    pub fn awaits_other_register(&self) -> bool {
+        self.peers.iter().any(|peer| match (self.register, peer.heartbeat()) {
+            (New, None) => !self.is_declared_new,
             (New, Some(beat)) => {
                 !matches!(beat.register, Some(New | Binding)) || !beat.state.holds_nothing()
             }
@@ -60,10 +62,10 @@ impl<R: Register> Member<R> {
             _ => false,
         })
     }
+}
 
-    /// Returns whether this node still uses the pair's register, and the peer has restarted with the new one.
-    pub(super) fn has_left_the_pair(&self, index: PeerIndex) -> bool {
-        let kind = self.peers[index].heartbeat().and_then(|beat| beat.register);
-        (self.register.kind(), kind) == (RegisterKind::Pair, Some(RegisterKind::New))
-    }
+/// Returns whether this node, whose register is `own`, still uses that of the pair, and `peer` has restarted with the
+/// new one.
+pub(super) fn has_left_the_pair(own: RegisterKind, peer: &Peer) -> bool {
+    own == Pair && peer.heartbeat().and_then(|beat| beat.register) == Some(New)
 }

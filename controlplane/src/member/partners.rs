@@ -6,6 +6,8 @@ use contract::{Epoch, MAX_PEERS, PeerIndex};
 use crate::events::Removal;
 use crate::identity::{NodeId, NodeName};
 
+use super::Context;
+
 /// The remote endpoint of a log: a backup or joining node on the primary, and the primary on those nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Partner {
@@ -18,6 +20,17 @@ pub(super) struct Partner {
     pub state_transferred: bool,
     /// When the node became a partner in its current role.
     pub since_us: u64,
+}
+
+impl Context<'_> {
+    /// Returns the peer's current incarnation as the partner for a log that starts in epoch `log`, or `None` while a
+    /// key exchange with the peer is incomplete.
+    pub fn partner_at(&self, index: PeerIndex, log: Epoch) -> Option<Partner> {
+        let (id, beat) = (self.peers[index].id()?, self.peers[index].heartbeat()?);
+        let (workers, since_us) = (beat.workers, self.now_us);
+        let partner = Partner { id, index, workers, log, state_transferred: false, since_us };
+        self.peers.exchanges.is_ready(index, beat).then_some(partner)
+    }
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -44,6 +57,11 @@ impl Partners {
     pub fn without(mut self, partner: Partner) -> Partners {
         self.0[partner.index.as_usize()] = None;
         self
+    }
+
+    /// Returns the same partners in a role that began at `since_us`.
+    pub fn since(self, since_us: u64) -> Partners {
+        self.iter().map(|partner| Partner { since_us, ..partner }).collect()
     }
 
     pub fn ids(&self) -> ArrayVec<NodeId, MAX_PEERS> {

@@ -10,14 +10,12 @@ use arrayvec::ArrayVec;
 use contract::{MAX_PEERS, PeerIndex};
 
 use crate::config::MemberConfig;
-use crate::events::Event;
+use crate::events::{Event, EventQueue};
 use crate::identity::{Identity, NodeName};
 use crate::message::Heartbeat;
 use crate::node_state::NodeState;
-use crate::register::Register;
-use crate::status::SwitchoverBy;
 
-use super::{Member, Partners, Phase, Serving};
+use super::{Facts, Partner, Partners, Phase, Serving};
 
 /// Maximum number of times that the delay doubles.
 const MAX_DOUBLINGS: u32 = 6;
@@ -72,13 +70,58 @@ impl Placement {
     }
 }
 
-impl<R: Register> Member<R> {
+impl Failback {
+    /// Returns the home node once it has been healthy for long enough to switch over to it.
+    pub fn poll(
+        &mut self,
+        facts: &Facts<'_>,
+        serving: Serving,
+        events: &mut EventQueue,
+    ) -> Option<Partner> {
+        let (after_us, name) = (facts.config.home_after_us?, facts.placement.home?);
+        let home = serving.backups.iter().find(|backup| backup.id.name == name)?;
+        let (now_us, peer) = (facts.now_us, &facts.peers[home.index]);
+
+        let is_eligible =
+            |beat: &Heartbeat| beat.state == NodeState::Backup && !beat.silent && !beat.drained;
+        let is_healthy = peer.heartbeat().is_some_and(is_eligible)
+            && peer.faults().impairment() <= facts.health.impairment()
+            && !peer.lacks_register()
+            && !peer.restart_stage(now_us).is_leaving()
+            && facts.peers.is_fully_reachable(home.index, now_us);
+        if !is_healthy || facts.is_quarantined() {
+            self.wait_since_us = now_us;
+        }
+        if now_us.saturating_sub(self.attempted_us) > after_us << (self.attempts + 3) {
+            self.attempts = 0;
+        }
+        if now_us.saturating_sub(self.wait_since_us.max(home.since_us)) <= after_us << self.attempts
+        {
+            return None;
+        }
+
+        // The home node may be about to fail the test for packet loss.
+        if peer.lan_loss_us().is_some_and(|at_us| now_us < at_us + LOSSLESS_US) {
+            return None;
+        }
+
+        *self = Failback {
+            wait_since_us: now_us,
+            attempts: MAX_DOUBLINGS.min(self.attempts + 1),
+            attempted_us: now_us,
+        };
+        events.push(now_us, Event::ReturningHome { to: name });
+        Some(home)
+    }
+}
+
+impl Facts<'_> {
     /// Returns whether the `copies` limit allows the peer to join. A successor can always join, because the
     /// switchover to it removes the other backups. That is the home node, or the only one that is fitter than this node.
-    pub(super) fn has_capacity_for(&self, index: PeerIndex, backups: Partners) -> bool {
+    pub fn has_capacity_for(&self, index: PeerIndex, backups: Partners) -> bool {
         let is_home = self.config.home_after_us.is_some()
             && self.placement.home == Some(self.peers[index].name);
-        let own = self.fitness.own.faults.impairment();
+        let own = self.health.impairment();
         let is_fitter = |index: PeerIndex| self.peers[index].faults().impairment() < own;
 
         backups.iter().count() < self.placement.max_backups
@@ -88,11 +131,11 @@ impl<R: Register> Member<R> {
     }
 
     /// Returns whether this node is spare only because the group already has enough copies.
-    pub fn is_standby(&self, now_us: u64) -> bool {
+    pub fn is_standby(&self) -> bool {
         let is_compatible_primary = |(_, beat): (_, &Heartbeat)| {
             beat.state == NodeState::Primary && self.peers.differences(beat).is_empty()
         };
-        let view = self.register.view();
+        let view = self.view;
         let is_full =
             self.config.copies.is_some() && view.in_sync.len() > self.placement.max_backups;
         let is_listed = view.in_sync.iter().any(|node| node.name == self.me.name);
@@ -100,63 +143,19 @@ impl<R: Register> Member<R> {
             && is_full
             && !is_listed
             && !self.mandate.drained
-            && self.peers.reachable(now_us).any(is_compatible_primary)
-    }
-
-    /// Starts a switchover to the home node once it has been healthy for long enough. Returns whether it started one.
-    pub(super) fn try_failback(&mut self, now_us: u64, serving: Serving) -> bool {
-        let (Some(after_us), Some(name)) = (self.config.home_after_us, self.placement.home) else {
-            return false;
-        };
-        let Some(home) = serving.backups.iter().find(|backup| backup.id.name == name) else {
-            return false;
-        };
-        let is_eligible =
-            |beat: &Heartbeat| beat.state == NodeState::Backup && !beat.silent && !beat.drained;
-        let is_healthy = self.peers[home.index].heartbeat().is_some_and(is_eligible)
-            && self.peers[home.index].faults().impairment() <= self.fitness.own.faults.impairment()
-            && !self.peers[home.index].lacks_register()
-            && !self.peers[home.index].restart_stage(now_us).is_leaving()
-            && self.peers.is_fully_reachable(home.index, now_us);
-        let failback = &mut self.switchovers.failback;
-        if !is_healthy || self.quarantine.is_some() {
-            failback.wait_since_us = now_us;
-        }
-        if now_us.saturating_sub(failback.attempted_us) > after_us << (failback.attempts + 3) {
-            failback.attempts = 0;
-        }
-        if now_us.saturating_sub(failback.wait_since_us.max(home.since_us))
-            <= after_us << failback.attempts
-        {
-            return false;
-        }
-
-        // The home node may be about to fail the test for packet loss.
-        let lost_us = self.peers[home.index].lan_loss_us();
-        if lost_us.is_some_and(|at_us| now_us < at_us + LOSSLESS_US) {
-            return false;
-        }
-
-        *failback = Failback {
-            wait_since_us: now_us,
-            attempts: MAX_DOUBLINGS.min(failback.attempts + 1),
-            attempted_us: now_us,
-        };
-        self.events.push(now_us, Event::ReturningHome { to: name });
-        self.start_switchover(now_us, serving, home, SwitchoverBy::Log);
-        true
+            && self.peers.reachable(self.now_us).any(is_compatible_primary)
     }
 
     /// Returns the value for [`Directive::primary`](contract::Directive::primary), preferring the newest view.
-    pub(super) fn serving_peer(&self, now_us: u64) -> Option<PeerIndex> {
+    pub fn serving_peer(&self, previous: Option<PeerIndex>) -> Option<PeerIndex> {
         if self.placement.home.is_none() || matches!(self.phase, Phase::Primary(_)) {
             return None;
         }
         let primaries =
-            self.peers.reachable(now_us).filter(|(_, beat)| beat.state == NodeState::Primary);
+            self.peers.reachable(self.now_us).filter(|(_, beat)| beat.state == NodeState::Primary);
         let newest = primaries.max_by_key(|(_, beat)| beat.view.epoch).map(|(index, _)| index);
         // During a switchover there is briefly no primary. Keep forwarding to the previous one, which buffers the
         // traffic.
-        newest.or(self.last_poll.directive.primary)
+        newest.or(previous)
     }
 }

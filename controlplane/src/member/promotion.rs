@@ -7,17 +7,16 @@
 //! The register does not know of a promotion, so two nodes can serve at once if either was only paused. That endangers
 //! only forwarded connections, because the promoted node has dropped the relayed ones.
 
-use contract::Report;
-
-use crate::events::{Event, SpareReason};
+use crate::events::{Event, EventQueue, SpareReason};
 use crate::message::Heartbeat;
 use crate::node_state::NodeState;
-use crate::register::{Register, View};
-use crate::role_command::{Accepted, RoleCommandError};
+use crate::register::View;
+use crate::role_command::RoleCommandError;
 
-use super::change::Intent;
+use super::decision::{Decision, Intent};
 use super::silence::LISTEN_US;
-use super::{Member, Phase, Serving, context};
+use super::vip_probe::VipProbe;
+use super::{Facts, Phase, RoleState};
 
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "the poll loop must not allocate")]
@@ -28,94 +27,86 @@ pub(super) enum Promotion {
     Serving(View),
 }
 
-impl Promotion {
-    pub fn view(&self) -> Option<&View> {
-        match self {
+impl RoleState {
+    /// Returns the view under which this node serves ahead of the register, if it does.
+    pub fn assumed_view(&self) -> Option<&View> {
+        match self.promotion.as_ref()? {
             Promotion::Requested => None,
             Promotion::Serving(view) => Some(view),
         }
     }
 }
 
-impl<R: Register> Member<R> {
-    /// Starts a promotion, or fails without changing anything.
-    pub fn promote(&mut self, now_us: u64) -> Result<Accepted, RoleCommandError> {
+impl Facts<'_> {
+    /// Checks an operator's request for a promotion. Returns `None` if there is nothing to do.
+    pub fn requested_promotion(&self) -> Result<Option<Decision>, RoleCommandError> {
         let is_primary = matches!(self.phase, Phase::Primary(_));
-        let is_stuck = self.is_stuck(now_us);
-        if is_primary && self.last_poll.silence.is_none() && !is_stuck {
-            return Ok(Accepted::NothingToDo);
+        let is_stuck = self.tenure.is_stuck(self);
+        if is_primary && self.tenure.silence.is_none() && !is_stuck {
+            return Ok(None);
         }
-        self.check_promotion(now_us, &self.last_poll.report)?;
+        self.check_promotion()?;
 
         // An ordinary change would keep the relayed connections.
-        if self.pending_change.is_some() && !is_stuck {
+        if self.pending.is_some() && !is_stuck {
             return Err(RoleCommandError::Busy);
         }
-
-        self.start_promotion(now_us);
-        Ok(Accepted::Done)
+        Ok(Some(Decision::RequestPromotion))
     }
 
-    /// Returns the view under which this node serves ahead of the register, if it does.
-    pub(super) fn assumed_view(&self) -> Option<&View> {
-        self.promotion.as_ref().and_then(Promotion::view)
-    }
-
-    pub(super) fn start_promotion(&mut self, now_us: u64) {
-        // The outcome of a running fence command must still be collected.
-        if !self.register.has_fence() || self.register.cancel_fence() {
-            self.pending_change = None;
-        }
-        self.become_spare(now_us, SpareReason::Promoted);
-        self.promotion = Some(Promotion::Requested);
-    }
-
-    fn check_promotion(&self, now_us: u64, report: &Report) -> Result<(), RoleCommandError> {
+    fn check_promotion(&self) -> Result<(), RoleCommandError> {
         if self.mandate.drained {
             return Err(RoleCommandError::PeerDrained { peer: self.me.name });
         }
 
-        let knows_less = !self.state().holds_service() && self.promotion.is_none();
+        let knows_less = !self.phase.state().holds_service() && !self.role.is_promoted();
         let is_preferable = |beat: &Heartbeat| {
             beat.state == NodeState::Primary
                 || beat.is_promoted()
                 || beat.state == NodeState::Backup && knows_less
         };
-        if let Some((index, _)) = self.peers.reachable(now_us).find(|(_, beat)| is_preferable(beat))
+        if let Some((index, _)) =
+            self.peers.reachable(self.now_us).find(|(_, beat)| is_preferable(beat))
         {
             return Err(RoleCommandError::PeerRunning { peer: self.peers[index].name });
         }
 
-        let announced_us = report.served_elsewhere_us.max(report.conflict_us);
+        let announced_us = self.report.served_elsewhere_us.max(self.report.conflict_us);
         match announced_us {
-            Some(at_us) if now_us < at_us + LISTEN_US => Err(RoleCommandError::VipInUse),
+            Some(at_us) if self.now_us < at_us + LISTEN_US => Err(RoleCommandError::VipInUse),
             _ => Ok(()),
         }
     }
 
     /// Replaces all other decisions during a promotion.
-    pub(super) fn poll_promotion(&mut self, now_us: u64, report: &Report, probe_since_us: u64) {
-        if let Some(Promotion::Serving(assumed)) = &self.promotion {
+    pub fn poll_promotion(
+        &self,
+        probe: &mut VipProbe,
+        events: &mut EventQueue,
+    ) -> Option<Decision> {
+        if let Some(assumed) = self.role.assumed_view() {
             // The operator's declaration does not cover a view that this node did not know.
-            let is_unchanged = self.register.view().epoch < assumed.epoch;
-            if is_unchanged || !self.holders.is_waiting(context!(self, now_us)) {
-                self.propose(now_us, &[], Intent::ConfirmPromotion);
-            }
-        } else if self.check_promotion(now_us, report).is_err() {
-            self.become_spare(now_us, SpareReason::PeerServing);
-        } else if self.may_cold_start(now_us, probe_since_us) {
-            self.enter(now_us, Phase::Primary(Serving::default()));
-            self.promotion = Some(Promotion::Serving(self.register.view().next(self.me, &[])));
-            self.events.push(now_us, Event::Promoted);
+            let is_unchanged = self.view.epoch < assumed.epoch;
+            let may_confirm = is_unchanged || !self.tenure.holders.is_waiting(self);
+            return may_confirm.then_some(Decision::alone(Intent::ConfirmPromotion));
         }
+        if self.check_promotion().is_err() {
+            return Some(Decision::BecomeSpare(SpareReason::PeerServing));
+        }
+        if !probe.may_cold_start(self) {
+            return None;
+        }
+
+        events.push(self.now_us, Event::Promoted);
+        Some(Decision::ServePromoted)
     }
 
     /// Returns whether this node must drop its state because of its own promotion, or that of a peer.
-    pub(super) fn is_overruled(&self, now_us: u64) -> bool {
-        let view = self.register.view();
-        let assumed = self.assumed_view();
+    pub fn is_overruled(&self) -> bool {
+        let view = self.view;
+        let assumed = self.role.assumed_view();
 
-        self.peers.reachable(now_us).any(|(index, beat)| {
+        self.peers.reachable(self.now_us).any(|(index, beat)| {
             let peer = self.peers[index].id();
             let serves = beat.state == NodeState::Primary && !beat.is_blocked();
             match assumed {
@@ -123,7 +114,7 @@ impl<R: Register> Member<R> {
                 Some(assumed) => serves && view.primary == peer && view.epoch >= assumed.epoch,
                 None => {
                     beat.is_promoted()
-                        && !self.state().holds_nothing()
+                        && !self.phase.state().holds_nothing()
                         && peer.is_some_and(|peer| view.has(peer))
                 }
             }

@@ -18,17 +18,23 @@
 use arrayvec::ArrayVec;
 use contract::{MAX_PEERS, Path};
 
-use crate::events::{Event, SpareReason};
+use crate::events::{Event, EventQueue, SpareReason};
 use crate::identity::NodeId;
-use crate::register::Register;
 
-use super::{Activity, Member, Phase, context};
+use super::health::Health;
+use super::holders::Holders;
+use super::{Activity, Context, Decision, Phase};
 
 /// Maximum length of a short stall, in detection timeouts.
 const SHORT_STALL_TIMEOUTS: u64 = 4;
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Default)]
 pub(super) struct Quarantine {
+    stall: Option<Stall>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Stall {
     /// The time at which the stall ended.
     since_us: u64,
     stalled_us: u64,
@@ -37,44 +43,64 @@ pub(super) struct Quarantine {
     stranded_reported: bool,
 }
 
-impl<R: Register> Member<R> {
-    pub(super) fn note_stall(&mut self, now_us: u64, gap_us: u64) {
-        if gap_us <= self.config.stall_threshold_us() {
-            return;
+impl Quarantine {
+    pub fn is_active(&self) -> bool {
+        self.stall.is_some()
+    }
+
+    pub fn end(&mut self) {
+        self.stall = None;
+    }
+
+    /// Records a stall of `gap_us` that has just ended.
+    pub fn note_stall(
+        &mut self,
+        context: &Context<'_>,
+        gap_us: u64,
+        events: &mut EventQueue,
+    ) -> Option<Decision> {
+        let now_us = context.now_us;
+        let contenders = contenders(context);
+        let quarantined = !contenders.is_empty();
+        events.push(now_us, Event::LocalStall { for_us: gap_us, quarantined });
+        if !quarantined {
+            return None;
         }
+
         let began_us = now_us.saturating_sub(gap_us);
-        let contenders = self.contenders();
         let both_paths_up = contenders
             .iter()
-            .filter_map(|node| self.peers.peer_of(*node))
+            .filter_map(|node| context.peers.peer_of(*node))
             .all(|peer| peer.is_link_up(began_us) && peer.is_up(Path::Lan, began_us));
-        self.peers.note_stall(now_us, gap_us);
-        let quarantined = !contenders.is_empty();
-        if quarantined {
-            // Every worker reports the stall, possibly in different polls. Count overlapping periods only once.
-            let stalled_us = self.quarantine.map_or(gap_us, |quarantine| {
-                let added_us = gap_us.min(now_us.saturating_sub(quarantine.since_us));
-                quarantine.stalled_us.saturating_add(added_us).max(gap_us)
-            });
-            let short = stalled_us <= SHORT_STALL_TIMEOUTS * self.config.detection_timeout_us;
-            self.quarantine = Some(Quarantine {
-                since_us: now_us,
-                stalled_us,
-                can_expire: short
-                    && both_paths_up
-                    && self.quarantine.is_none_or(|quarantine| quarantine.can_expire),
-                stranded_reported: false,
-            });
-            self.peers.expedite_heartbeat(now_us);
-        }
-        self.events.push(now_us, Event::LocalStall { for_us: gap_us, quarantined });
+
+        // Every worker reports the stall, possibly in different polls. Count overlapping periods only once.
+        let stalled_us = self.stall.map_or(gap_us, |stall| {
+            let added_us = gap_us.min(now_us.saturating_sub(stall.since_us));
+            stall.stalled_us.saturating_add(added_us).max(gap_us)
+        });
+        let short = stalled_us <= SHORT_STALL_TIMEOUTS * context.config.detection_timeout_us;
+        self.stall = Some(Stall {
+            since_us: now_us,
+            stalled_us,
+            can_expire: short && both_paths_up && self.stall.is_none_or(|stall| stall.can_expire),
+            stranded_reported: false,
+        });
+        Some(Decision::Announce)
     }
 
     /// Ends the quarantine once no view change during the stall can have been missed.
-    pub(super) fn poll_quarantine(&mut self, now_us: u64) {
+    pub fn poll(
+        &mut self,
+        context: &Context<'_>,
+        health: &Health,
+        holders: &Holders,
+        events: &mut EventQueue,
+    ) -> Option<Decision> {
+        let Context { now_us, peers, .. } = *context;
+
         // An outage of the network hides view changes as a long stall does.
-        if self.quarantine.is_none() && self.isolation.may_be_outdated(context!(self, now_us)) {
-            self.quarantine = Some(Quarantine {
+        if self.stall.is_none() && health.isolation.may_be_outdated(context) {
+            self.stall = Some(Stall {
                 since_us: now_us,
                 stalled_us: 0,
                 can_expire: false,
@@ -82,78 +108,74 @@ impl<R: Register> Member<R> {
             });
         }
 
-        let Some(quarantine) = self.quarantine else { return };
-        let contenders = self.contenders();
+        let stall = self.stall?;
+        let contenders = contenders(context);
         if contenders.is_empty() {
-            self.quarantine = None;
-            return;
+            self.end();
+            return None;
         }
 
         // Only a reply to a message from after the stall is certain to carry a current view.
-        let after_us = now_us.saturating_sub(quarantine.since_us);
+        let after_us = now_us.saturating_sub(stall.since_us);
         let responded = |node: &NodeId| {
-            let peer = self.peers.peer_of(*node).filter(|peer| !peer.has_ended(*node));
-            peer.is_some_and(|peer| peer.echo_sent_us() >= quarantine.since_us)
+            let peer = peers.peer_of(*node).filter(|peer| !peer.has_ended(*node));
+            peer.is_some_and(|peer| peer.echo_sent_us() >= stall.since_us)
         };
         let is_lost = |node: &NodeId| {
-            self.peers
-                .peer_of(*node)
-                .is_none_or(|peer| peer.has_ended(*node) || peer.is_silent(now_us))
+            peers.peer_of(*node).is_none_or(|peer| peer.has_ended(*node) || peer.is_silent(now_us))
         };
         let is_settled = contenders.iter().all(|node| responded(node) || is_lost(node));
         if is_settled && contenders.iter().any(responded) {
-            self.quarantine = None;
-            self.peers.expedite_heartbeat(now_us);
-            self.events.push(now_us, Event::QuarantineLifted { after_us });
-            return;
+            self.end();
+            events.push(now_us, Event::QuarantineLifted { after_us });
+            return Some(Decision::Announce);
         }
 
         // With a binding register there is no need to guess: the next proposal reveals any change
         // made during the stall.
-        if self.register.is_binding() {
-            return;
+        if context.is_binding() {
+            return None;
         }
 
         // A message that was queued during the stall arrives within one detection timeout.
-        if !contenders.iter().all(is_lost) || after_us <= self.config.detection_timeout_us {
-            return;
+        if !contenders.iter().all(is_lost) || after_us <= context.config.detection_timeout_us {
+            return None;
         }
 
         // No contender has replied. That rules out a view change only if no message was lost.
-        let stalled_us = quarantine.stalled_us;
-        if quarantine.can_expire {
-            self.quarantine = None;
-            self.events.push(now_us, Event::QuarantineExpired { stalled_us });
-        } else if !quarantine.stranded_reported {
-            self.quarantine = Some(Quarantine { stranded_reported: true, ..quarantine });
-            self.events.push(now_us, Event::Stranded { stalled_us });
-        } else if self.holders.timeout_us().is_some_and(|timeout_us| after_us > timeout_us)
-            && !self.isolation.was_recent(now_us)
+        let stalled_us = stall.stalled_us;
+        if stall.can_expire {
+            self.end();
+            events.push(now_us, Event::QuarantineExpired { stalled_us });
+        } else if !stall.stranded_reported {
+            self.stall = Some(Stall { stranded_reported: true, ..stall });
+            events.push(now_us, Event::Stranded { stalled_us });
+        } else if holders.timeout_us().is_some_and(|timeout_us| after_us > timeout_us)
+            && !health.isolation.was_recent(now_us)
         {
-            self.become_spare(now_us, SpareReason::Incomplete);
+            return Some(Decision::BecomeSpare(SpareReason::Incomplete));
         }
+        None
     }
+}
 
-    /// Returns the nodes that could have changed the register while this node was stalled.
-    fn contenders(&self) -> ArrayVec<NodeId, MAX_PEERS> {
-        match self.phase {
-            Phase::Forming(partners) => partners.ids(),
-            Phase::Primary(serving) => {
-                let removed = match serving.activity {
-                    Activity::Removing { partner, .. } => Some(partner),
-                    _ => None,
-                };
-                serving.backups.iter().chain(removed).map(|partner| partner.id).collect()
-            }
-            Phase::Backup(_) => {
-                let others = self.register.view().in_sync.iter().filter(|node| **node != self.me);
-                others.copied().take(MAX_PEERS).collect()
-            }
-            // The primary may have added this node to the in-sync set and then removed it.
-            Phase::Joining(primary) if self.joins.is_restored() => {
-                [primary.id].into_iter().collect()
-            }
-            Phase::Starting { .. } | Phase::Joining(_) | Phase::Spare(_) => ArrayVec::new(),
+/// Returns the nodes that could have changed the register while this node was stalled.
+fn contenders(context: &Context<'_>) -> ArrayVec<NodeId, MAX_PEERS> {
+    match *context.phase {
+        Phase::Forming(partners) => partners.ids(),
+        Phase::Primary(serving) => {
+            let removed = match serving.activity {
+                Activity::Removing { partner, .. } => Some(partner),
+                _ => None,
+            };
+            serving.backups.iter().chain(removed).map(|partner| partner.id).collect()
         }
+        Phase::Backup(_) => {
+            let others = context.view.in_sync.iter().filter(|node| **node != context.me);
+            others.copied().take(MAX_PEERS).collect()
+        }
+        // The primary may have added this node to the in-sync set and then removed it.
+        Phase::Joining(primary) if context.role.is_restored => [primary.id].into_iter().collect(),
+        Phase::Starting | Phase::Joining(_) | Phase::Spare(_) => ArrayVec::new(),
     }
 }

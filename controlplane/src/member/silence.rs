@@ -6,15 +6,12 @@
 //! A node is *blocked* if it can neither serve nor change its role. It reports that in its heartbeats, because its peers
 //! would otherwise wait for it. The register still decides who serves, so a false report is safe.
 
-use contract::Report;
-
 use crate::identity::NodeId;
 use crate::peers::Peer;
-use crate::register::Register;
 
-use super::change::{Intent, PendingChange};
+use super::decision::Intent;
 use super::partners::LostBackups;
-use super::{Activity, Context, Member, Partner, Phase, context};
+use super::{Context, Facts, Phase};
 
 /// A primary announces its VIPs every second, so a node that listens for this long notices one.
 pub(super) const LISTEN_US: u64 = 1_500_000;
@@ -44,8 +41,8 @@ enum Cause {
 
 impl Silence {
     /// Watches for a successor. It would reuse source ports, so this node's table stays outdated even if it fails again.
-    fn listen(&mut self, context: &Context<'_>, report: &Report, has_lost_lan: bool) {
-        let now_us = context.now_us;
+    fn listen(&mut self, context: &Context<'_>, has_lost_lan: bool) {
+        let Context { now_us, report, .. } = *context;
         let (gap_us, gap_end_us) = if has_lost_lan {
             (now_us.saturating_sub(self.connected_us), now_us)
         } else {
@@ -81,34 +78,32 @@ impl Silence {
     }
 }
 
-impl<R: Register> Member<R> {
+impl Facts<'_> {
     /// Returns `None` if this node may send everything that its role implies.
-    pub(super) fn silence(&self, now_us: u64, report: &Report) -> Option<Silence> {
-        let context = context!(self, now_us);
+    pub fn silence(&self) -> Option<Silence> {
+        let (now_us, health, tenure) = (self.now_us, self.health, self.tenure);
         let is_primary = matches!(self.phase, Phase::Primary(_));
 
-        let cause = if self.promotion.is_some() {
+        let cause = if self.role.is_promoted() {
             return None;
-        } else if self.isolation.was_recent(now_us) {
+        } else if health.isolation.was_recent(now_us) {
             Cause::Isolated
-        } else if may_be_replaced(context, self.pending_change.as_ref(), self.is_gate_stuck) {
+        } else if may_be_replaced(self, tenure.is_gate_stuck) {
             Cause::MayBeReplaced
-        } else if context.is_binding() && self.is_gate_stuck && self.is_stuck(now_us) {
+        } else if self.is_binding() && tenure.is_gate_stuck && tenure.is_stuck(self) {
             // Its announcements would keep a peer from starting.
             Cause::Blocked
-        } else if self.quarantine.is_some() {
+        } else if self.is_quarantined() {
             Cause::Stalled
-        } else if self.lease.is_suspended {
+        } else if tenure.lease.is_suspended {
             Cause::LeaseLapsed
-        } else if is_primary
-            && self.routing.as_ref().is_some_and(|routing| routing.lacks_grant(now_us))
-        {
+        } else if is_primary && self.routing.is_some_and(|routing| routing.lacks_grant(now_us)) {
             Cause::GrantExpired
         } else {
             return None;
         };
 
-        let mut silence = match self.last_poll.silence {
+        let mut silence = match tenure.silence {
             Some(previous) => Silence { cause, ..previous },
             None => Silence {
                 cause,
@@ -117,78 +112,22 @@ impl<R: Register> Member<R> {
                 keeps_forwarding: false,
             },
         };
-        silence.listen(
-            context,
-            report,
-            self.isolation.has_failed() || self.lan.is_cut_off(context),
-        );
+        silence.listen(self, health.isolation.has_failed() || health.lan.is_cut_off(self));
 
         // In routed mode, a successor's announcements may not reach this node.
-        let may_forward = is_primary
-            && context.is_binding()
-            && self.routing.is_none()
-            && !self.lease.is_suspended;
+        let may_forward =
+            is_primary && self.is_binding() && self.routing.is_none() && !tenure.lease.is_suspended;
         silence.keeps_forwarding = may_forward && now_us >= silence.listens_until_us;
         Some(silence)
-    }
-
-    /// Records whether the gate waits for a partner that no longer confirms the log.
-    pub(super) fn note_gate(&mut self, now_us: u64, report: &Report) {
-        let has_stopped = |partner: Partner| {
-            let peer = &self.peers[partner.index];
-            peer.has_ended(partner.id)
-                || peer.is_silent(now_us)
-                || peer.heartbeat().is_some_and(|beat| beat.state.holds_nothing())
-                || self.log_overdue_us(now_us, partner, report).is_some()
-        };
-
-        self.is_gate_stuck = match self.phase {
-            Phase::Primary(serving) => {
-                serving.logs().any(|(partner, required)| required && has_stopped(partner))
-            }
-            _ => false,
-        };
-    }
-
-    /// Returns whether clients have waited too long for this node's role change.
-    pub(super) fn is_stuck(&self, now_us: u64) -> bool {
-        self.waiting_since_us().is_some_and(|since_us| now_us > since_us + BLOCKED_US)
-    }
-
-    /// Returns since when this node has been waiting for a role change, unless it serves regardless of the outcome.
-    pub(super) fn waiting_since_us(&self) -> Option<u64> {
-        let serves_anyway = match self.phase {
-            Phase::Primary(serving) => {
-                let is_switching = matches!(serving.activity, Activity::SwitchingOver(_));
-                serving.backups.is_empty()
-                    && !is_switching
-                    && !self.lease.is_suspended
-                    && !self.is_gate_stuck
-            }
-            _ => false,
-        };
-
-        let proposed_us = self.pending_change.as_ref().map(|change| change.since_us);
-        proposed_us.or(self.majority.frozen_since_us()).filter(|_| !serves_anyway)
-    }
-
-    pub(super) fn is_blocked(&self, now_us: u64) -> bool {
-        self.register.is_binding()
-            && (self.is_stuck(now_us)
-                || self.isolation.has_failed()
-                || self.yields_to_spare(now_us))
     }
 }
 
 /// Returns whether an unresponsive backup may have become the primary.
-fn may_be_replaced(
-    context: &Context<'_>,
-    change: Option<&PendingChange>,
-    is_gate_stuck: bool,
-) -> bool {
+fn may_be_replaced(context: &Context<'_>, is_gate_stuck: bool) -> bool {
     if !context.is_binding() || !matches!(context.phase, Phase::Primary(_) | Phase::Forming(_)) {
         return false;
     }
+    let change = context.pending;
     let lost = match change.map(|change| change.intent) {
         Some(Intent::Remove { lost }) => lost,
         _ => LostBackups::default(),

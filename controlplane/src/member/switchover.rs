@@ -27,19 +27,14 @@
 use contract::{Epoch, PeerIndex, Report, Transfer};
 
 use crate::backoff::Backoff;
-use crate::events::{AbortReason, Event, SpareReason};
-use crate::fitness::{Faults, Test};
-use crate::identity::{NodeId, NodeName, number_of};
+use crate::events::{AbortReason, Event, EventQueue, SpareReason};
+use crate::identity::number_of;
 use crate::message::Heartbeat;
 use crate::node_state::NodeState;
-use crate::register::Register;
-use crate::role_command::{Accepted, RoleCommandError};
 use crate::status::{SwitchoverBy, SwitchoverStatus};
-use crate::timeline::Timeline;
 
-use super::change::Intent;
-use super::placement::Failback;
-use super::{Activity, Member, Partner, Phase, Serving, Takeover};
+use super::decision::{Decision, Intent};
+use super::{Activity, Context, Facts, Partner, Partners, Phase, Serving};
 
 /// Maximum time for the successor to apply its log backlog, and again to confirm the rest. The log may wait behind the
 /// clients' data or need many retransmissions, but then the clients wait as long without a switchover.
@@ -68,6 +63,20 @@ impl ActiveSwitchover {
     pub fn is_quiescing(&self) -> bool {
         self.stage == Stage::Quiescing
     }
+
+    pub fn is_reverting(&self) -> bool {
+        self.stage == Stage::Reverting
+    }
+
+    /// Returns what this node does if the switchover is aborted.
+    fn aborted(self) -> Activity {
+        match self.decided {
+            None => Activity::Idle,
+            Some(_) => {
+                Activity::SwitchingOver(ActiveSwitchover { stage: Stage::Reverting, ..self })
+            }
+        }
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -80,37 +89,15 @@ pub(super) enum Stage {
     Reverting,
 }
 
-/// How unfit a successor may be.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Tolerance {
-    /// It must be as fit as this node.
-    Strict,
-    /// This node is about to stop, so any successor that passes traffic is better than none.
-    Leaving,
-    Forced,
-}
-
-impl Tolerance {
-    /// Returns a failed test that rules out the successor.
-    fn objection(self, own: Faults, successor: Faults) -> Option<Test> {
-        successor.iter().filter(|test| !own.has(*test)).find(|test| match self {
-            Tolerance::Strict => *test == Test::Forwarding || test.impairment() > own.impairment(),
-            Tolerance::Leaving => *test == Test::Forwarding,
-            Tolerance::Forced => false,
-        })
-    }
-}
-
 /// A member's switchover history.
 #[derive(Debug, Default)]
 pub(super) struct Switchovers {
     /// Number of switchovers started so far. Also identifies the quiesce request in the directive.
     pub attempts: u32,
     pub last: Option<SwitchoverStatus>,
-    pub failback: Failback,
     /// Delays the next switchover that the mandate requires, because each attempt can pause clients.
     pub backoff: Backoff,
-    /// See [`Member::take_failed_conversion`].
+    /// See [`Member::take_failed_conversion`](super::Member::take_failed_conversion).
     pub failed_conversion: Option<(u64, &'static str)>,
     /// The time and epoch of the last completed switchover away from this node.
     last_completed: Option<(u64, Epoch)>,
@@ -119,6 +106,248 @@ pub(super) struct Switchovers {
 }
 
 impl Switchovers {
+    /// Starts a switchover to `partner`.
+    pub fn start(
+        &mut self,
+        context: &Context<'_>,
+        serving: Serving,
+        partner: Partner,
+        by: SwitchoverBy,
+        events: &mut EventQueue,
+    ) -> Option<Decision> {
+        let to = partner.id.name;
+        self.attempts += 1;
+        self.progress_us = None;
+        self.last = Some(SwitchoverStatus::new(self.attempts, to, by, context.now_us));
+        events.push(context.now_us, Event::SwitchoverBegan { to, by });
+
+        match by {
+            SwitchoverBy::Log => self.begin(context, partner, by, events),
+            // The peer receives the state in a new epoch, like any joining node.
+            SwitchoverBy::Snapshot => {
+                Some(Decision::Propose(serving.backups, Intent::StartSnapshotSwitchover(partner)))
+            }
+        }
+    }
+
+    /// Enters the first stage.
+    pub fn begin(
+        &mut self,
+        context: &Context<'_>,
+        partner: Partner,
+        by: SwitchoverBy,
+        events: &mut EventQueue,
+    ) -> Option<Decision> {
+        let since_us = context.now_us;
+        let (partner, stage) = match by {
+            SwitchoverBy::Log => (partner, Stage::CatchingUp),
+            SwitchoverBy::Snapshot => (Partner { since_us, ..partner }, Stage::Quiescing),
+        };
+        let converts_to = context.conversion_target(partner.index).map(number_of);
+
+        // The offer may have changed while the register was deciding.
+        let beat = context.peers[partner.index].heartbeat();
+        if by == SwitchoverBy::Snapshot
+            && converts_to.is_none()
+            && beat.is_some_and(|beat| !context.peers.can_restore_snapshots(beat, false))
+        {
+            self.note_failure(context.now_us, partner, "the configuration has changed", events);
+            return None;
+        }
+
+        let switchover =
+            ActiveSwitchover { partner, by, stage, since_us, decided: None, converts_to };
+        Some(Decision::Enter(context.phase.serving()?.with(Activity::SwitchingOver(switchover))))
+    }
+
+    /// Advances a switchover in progress. Called on the primary.
+    pub fn poll(
+        &mut self,
+        facts: &Facts<'_>,
+        serving: Serving,
+        switchover: ActiveSwitchover,
+        events: &mut EventQueue,
+    ) -> Option<Decision> {
+        let ActiveSwitchover { partner, by, stage, decided, .. } = switchover;
+        let report = facts.report;
+        if stage == Stage::Reverting {
+            return Some(Decision::Propose(serving.backups, Intent::RevertSwitchover));
+        }
+        if let Some(last) = self.last.as_mut().filter(|_| report.quiesced) {
+            last.quiet_us.get_or_insert(facts.now_us);
+        }
+        if let Some(abort) = self.abort_if_failed(facts, serving, switchover, events) {
+            return Some(abort);
+        }
+
+        let restored = facts.peers[partner.index].heartbeat().is_some_and(|beat| beat.restored);
+        let stage_done = match (stage, by) {
+            (Stage::CatchingUp, _) => restored,
+            (_, SwitchoverBy::Log) => report.quiesced,
+            (_, SwitchoverBy::Snapshot) => {
+                let complete = report.transfer == Transfer::Complete;
+                report.quiesced && facts.has_restored(partner) && complete
+            }
+        };
+        stage_done.then(|| match stage {
+            Stage::CatchingUp if !facts.is_binding() => {
+                self.quiesce(facts.now_us, serving, switchover)
+            }
+            Stage::Quiescing if decided.is_some() => self.finish(facts, switchover, events),
+            _ => Decision::Propose(Partners::default().with(partner), Intent::Switchover(partner)),
+        })
+    }
+
+    /// Handles the register naming the partner as primary. This node becomes its backup after quiescing.
+    pub fn on_decided(
+        &mut self,
+        context: &Context<'_>,
+        events: &mut EventQueue,
+    ) -> Option<Decision> {
+        let serving = context.phase.serving()?;
+        let Activity::SwitchingOver(switchover) = serving.activity else { return None };
+        if switchover.is_quiescing() {
+            return Some(self.finish(context, switchover, events));
+        }
+        let decided = Some(context.view.epoch);
+        Some(self.quiesce(context.now_us, serving, ActiveSwitchover { decided, ..switchover }))
+    }
+
+    fn quiesce(&mut self, now_us: u64, serving: Serving, switchover: ActiveSwitchover) -> Decision {
+        if let Some(last) = &mut self.last {
+            last.began_us = now_us;
+        }
+        let switchover =
+            ActiveSwitchover { stage: Stage::Quiescing, since_us: now_us, ..switchover };
+        Decision::Enter(serving.with(Activity::SwitchingOver(switchover)))
+    }
+
+    /// Aborts the switchover if it has failed. This node then keeps serving.
+    pub fn abort_if_failed(
+        &mut self,
+        facts: &Facts<'_>,
+        serving: Serving,
+        switchover: ActiveSwitchover,
+        events: &mut EventQueue,
+    ) -> Option<Decision> {
+        let ActiveSwitchover { partner, by, stage, since_us, .. } = switchover;
+        let removal = facts.removal_reason(partner).filter(|_| by == SwitchoverBy::Log);
+        let reason = match by {
+            SwitchoverBy::Snapshot => self.snapshot_failure(facts, switchover)?,
+            _ if removal.is_some() => "the backup was removed from the in-sync set",
+            _ if facts.now_us.saturating_sub(since_us) <= STAGE_TIMEOUT_US => return None,
+            _ if stage == Stage::Quiescing => "the backup did not confirm the log in time",
+            _ => "the backup is too far behind in applying the log",
+        };
+        self.note_failure(facts.now_us, partner, reason, events);
+
+        let serving = Serving { activity: switchover.aborted(), ..serving };
+        Some(match removal {
+            // With the majority rule, the removal must be prepared first.
+            Some(removal) if !facts.config.by_majority => {
+                Decision::RemoveSuccessor(serving, partner, removal)
+            }
+            _ => Decision::Enter(Phase::Primary(serving)),
+        })
+    }
+
+    /// Returns why the state transfer of a switchover by snapshot has failed, if it has.
+    fn snapshot_failure(
+        &mut self,
+        facts: &Facts<'_>,
+        switchover: ActiveSwitchover,
+    ) -> Option<&'static str> {
+        let ActiveSwitchover { partner, since_us, converts_to, .. } = switchover;
+        self.note_progress(facts.now_us, facts.report);
+        let is_stalled = facts.now_us.saturating_sub(since_us) > STALL_TIMEOUT_US
+            && !self.has_progressed(facts.now_us);
+
+        let converts = converts_to.is_some();
+        let beat = facts.peers[partner.index].heartbeat();
+        let is_refused = beat.is_some_and(|beat| beat.state == NodeState::Withdrawn);
+
+        let (reason, is_final) = match facts.abort_reason(partner) {
+            None if converts && is_refused => (MISFIT, true),
+            Some(AbortReason::LogFull) if converts => (MISFIT, true),
+            Some(reason) => (reason.description(), false),
+            None if is_stalled => ("the state transfer stalled", true),
+            None => return None,
+        };
+
+        // Only a final failure is reported to the rollout, which then ends its attempt.
+        self.failed_conversion = match converts_to {
+            Some(configuration) if is_final => Some((configuration, reason)),
+            _ => None,
+        };
+        Some(reason)
+    }
+
+    pub fn note_failure(
+        &mut self,
+        now_us: u64,
+        to: Partner,
+        reason: &'static str,
+        events: &mut EventQueue,
+    ) {
+        if let Some(last) = &mut self.last {
+            last.failed = Some(reason.to_owned());
+        }
+        self.backoff.record_failure(now_us);
+        events.push(now_us, Event::SwitchoverFailed { to: to.id.name, reason });
+    }
+
+    /// Steps down after this node has quiesced and the register names the successor. Becomes a backup if possible, or a
+    /// spare.
+    pub fn finish(
+        &mut self,
+        context: &Context<'_>,
+        switchover: ActiveSwitchover,
+        events: &mut EventQueue,
+    ) -> Decision {
+        let (now_us, epoch, to) = (context.now_us, context.view.epoch, switchover.partner);
+        self.last_completed = Some((now_us, epoch));
+        if let Some(last) = &mut self.last {
+            last.epoch = Some(epoch.0);
+            last.handed_over_us = Some(now_us);
+        }
+        events.push(now_us, Event::HandedOver { epoch, to: to.id.name });
+
+        if !context.view.has(context.me) || !context.can_follow(switchover) {
+            return Decision::BecomeSpare(SpareReason::HandedOver);
+        }
+        let primary = Partner { log: epoch, state_transferred: false, since_us: now_us, ..to };
+        Decision::Settle(Phase::Backup(primary))
+    }
+
+    /// Returns the new primary while this node should forward late segments to it. After a stall, the receive queue
+    /// may hold copies of whole connections that have ended since.
+    pub fn forward_to(&self, context: &Context<'_>) -> Option<PeerIndex> {
+        let (completed_us, _) = self.last_completed?;
+        self.recent_successor(context).filter(|_| context.peers.stall_end_us() <= completed_us)
+    }
+
+    /// Returns the peer that serves, if this node has just switched over to it.
+    fn recent_successor(&self, context: &Context<'_>) -> Option<PeerIndex> {
+        let (completed_us, epoch) = self.last_completed?;
+        let is_recent = context.now_us.saturating_sub(completed_us) <= FORWARDING_US;
+        let follows =
+            matches!(context.phase, Phase::Backup(_) | Phase::Joining(_) | Phase::Spare(_));
+        let serves = |index: &PeerIndex| {
+            context.peers[*index]
+                .heartbeat()
+                .is_some_and(|beat| beat.state == NodeState::Primary && beat.view.epoch >= epoch)
+        };
+        context.peers.indices().find(serves).filter(|_| is_recent && follows)
+    }
+
+    /// Records when the successor first reports that it is serving.
+    pub fn note_peer_serves(&mut self, context: &Context<'_>) {
+        let serves = self.recent_successor(context).is_some();
+        if let Some(last) = self.last.as_mut().filter(|_| serves) {
+            last.peer_serves_us.get_or_insert(context.now_us);
+        }
+    }
+
     /// Returns the status of the last switchover.
     pub fn status(&self, now_us: u64) -> Option<SwitchoverStatus> {
         let last = self.last.clone()?;
@@ -140,271 +369,7 @@ impl Switchovers {
     }
 }
 
-impl<R: Register> Member<R> {
-    /// Starts the switchover that an operator has requested, or fails without changing anything.
-    pub fn switch_over(
-        &mut self,
-        now_us: u64,
-        to: Option<NodeName>,
-        tolerance: Tolerance,
-    ) -> Result<Accepted, RoleCommandError> {
-        if let Some(node) =
-            to.filter(|to| *to != self.me.name && self.peers.index_of(*to).is_none())
-        {
-            return Err(RoleCommandError::UnknownNode { node });
-        }
-        let primary = self.register.view().primary_name();
-        let serving = match self.phase {
-            _ if to.is_some() && to == primary => return Ok(Accepted::NothingToDo),
-            Phase::Primary(serving) => serving,
-            Phase::Starting { .. } | Phase::Forming(_) => return Err(RoleCommandError::Busy),
-            Phase::Backup(_) | Phase::Joining(_) | Phase::Spare(_) => {
-                return Err(RoleCommandError::NotPrimary { primary });
-            }
-        };
-        let (partner, by) = self.successor(now_us, serving, to, tolerance)?;
-        self.dirty = true;
-        Ok(Accepted::Began { attempt: self.start_switchover(now_us, serving, partner, by) })
-    }
-
-    /// Checks whether this member could leave its group now. A backup keeps its state until the primary has removed it,
-    /// since a switchover to it may be in progress.
-    pub fn can_leave(&self, now_us: u64) -> Result<(), RoleCommandError> {
-        if let Some(routing) = &self.routing {
-            routing.can_withdraw(now_us, &self.peers)?;
-        }
-        match self.phase {
-            Phase::Primary(Serving { activity: Activity::SwitchingOver(_), .. })
-                if self.mandate.drained =>
-            {
-                Ok(())
-            }
-            Phase::Primary(serving) => {
-                self.successor(now_us, serving, None, Tolerance::Leaving).map(drop)
-            }
-            Phase::Forming(_) => Err(RoleCommandError::Busy),
-            Phase::Starting { .. } if self.pending_change.is_some() => Err(RoleCommandError::Busy),
-            _ => Ok(()),
-        }
-    }
-
-    /// Starts a switchover to `partner` and returns the attempt number.
-    pub(super) fn start_switchover(
-        &mut self,
-        now_us: u64,
-        serving: Serving,
-        partner: Partner,
-        by: SwitchoverBy,
-    ) -> u32 {
-        self.switchovers.attempts += 1;
-        self.switchovers.progress_us = None;
-        let (attempt, to) = (self.switchovers.attempts, partner.id.name);
-        self.switchovers.last = Some(SwitchoverStatus::new(attempt, to, by, now_us));
-        self.events.push(now_us, Event::SwitchoverBegan { to, by });
-        match by {
-            SwitchoverBy::Log => self.enter_switchover(now_us, partner, by),
-            // The peer receives the state in a new epoch, like any joining node.
-            SwitchoverBy::Snapshot => {
-                self.propose(
-                    now_us,
-                    &serving.backups.ids(),
-                    Intent::StartSnapshotSwitchover(partner),
-                );
-            }
-        }
-        attempt
-    }
-
-    /// Selects the next primary: the requested node, or else the first node that can serve.
-    pub(super) fn successor(
-        &self,
-        now_us: u64,
-        serving: Serving,
-        to: Option<NodeName>,
-        tolerance: Tolerance,
-    ) -> Result<(Partner, SwitchoverBy), RoleCommandError> {
-        let wanted = |index: &PeerIndex| to.is_none_or(|to| to == self.peers[*index].name);
-        let in_sync = |index: &PeerIndex| serving.backups.get(*index).is_some();
-        let (mut backups, others): (Vec<_>, Vec<_>) =
-            self.placement.preferred().filter(wanted).partition(in_sync);
-        backups.sort_by_key(|index| self.peers[*index].faults().impairment());
-        let is_idle = self.pending_change.is_none()
-            && self.promotion.is_none()
-            && matches!(serving.activity, Activity::Idle);
-        let mut refused = None;
-        for index in backups.into_iter().chain(others) {
-            match self.can_serve(now_us, serving, index, tolerance) {
-                Ok(successor) if is_idle => return Ok(successor),
-                Ok(_) => return Err(RoleCommandError::Busy),
-                Err(error) if error.code().0.is_transient() => refused = Some(error),
-                Err(error) => drop(refused.get_or_insert(error)),
-            }
-        }
-        Err(refused.unwrap_or(RoleCommandError::Busy))
-    }
-
-    /// Checks whether the peer can become primary, and returns how it would get the state.
-    pub(super) fn can_serve(
-        &self,
-        now_us: u64,
-        serving: Serving,
-        index: PeerIndex,
-        tolerance: Tolerance,
-    ) -> Result<(Partner, SwitchoverBy), RoleCommandError> {
-        let candidate = &self.peers[index];
-        let peer = candidate.name;
-        let backup = serving.backups.get(index);
-
-        // If the LAN path between the two nodes is down, the peer's own LAN connection must be
-        // known to work.
-        let (link_up, lan_up) = self.peers.two_way_paths(index, now_us);
-        let may_lack_path = backup.is_some() || self.lan.is_proven_lost(&self.last_poll.report);
-        let lan_works = lan_up || (may_lack_path && self.lan.works_on_peer(&self.peers, index));
-        let is_reachable = link_up && lan_works;
-
-        // A planned restart is checked first, so that the peer is not reported as unreachable.
-        let is_leaving = link_up && candidate.restart_stage(now_us).is_leaving();
-        let is_returning = backup.is_none()
-            && self.awaits_restart_of(now_us, index)
-            && !(is_reachable && self.conversion_target(index).is_some());
-        let is_withdrawing = candidate.is_drained() && candidate.routing().attracts;
-        if is_leaving || is_returning || is_withdrawing {
-            return Err(RoleCommandError::PeerNotInSync { peer });
-        }
-        if self.quarantine.is_some() || !is_reachable {
-            return Err(RoleCommandError::PeerUnreachable { peer });
-        }
-
-        // The peer would not learn that it has become the primary.
-        if self.register.is_binding()
-            && candidate.lacks_register()
-            && !self.fitness.own.lacks_register()
-        {
-            return Err(RoleCommandError::PeerLacksRegister { peer });
-        }
-
-        if let Some(test) = tolerance.objection(self.fitness.own.faults, candidate.faults()) {
-            return Err(RoleCommandError::PeerUnfit { peer, test });
-        }
-
-        match (backup, serving.activity) {
-            (Some(partner), _) => Ok((partner, SwitchoverBy::Log)),
-            (None, Activity::Idle) => {
-                Ok((self.snapshot_successor(now_us, index)?, SwitchoverBy::Snapshot))
-            }
-            (None, _) => Err(RoleCommandError::Busy),
-        }
-    }
-
-    pub(super) fn enter_switchover(&mut self, now_us: u64, partner: Partner, by: SwitchoverBy) {
-        let (partner, stage) = match by {
-            SwitchoverBy::Log => (partner, Stage::CatchingUp),
-            SwitchoverBy::Snapshot => (Partner { since_us: now_us, ..partner }, Stage::Quiescing),
-        };
-        let converts_to = self.conversion_target(partner.index).map(number_of);
-        let (since_us, decided) = (now_us, None);
-        let switchover = ActiveSwitchover { partner, by, stage, since_us, decided, converts_to };
-        // The offer may have changed while the register was deciding.
-        let beat = self.peers[partner.index].heartbeat();
-        if by == SwitchoverBy::Snapshot
-            && converts_to.is_none()
-            && beat.is_some_and(|beat| !self.peers.can_restore_snapshots(beat, false))
-        {
-            return self.note_failure(now_us, partner.id, "the configuration has changed");
-        }
-        self.set_activity(now_us, Activity::SwitchingOver(switchover));
-    }
-
-    /// Returns the peer as a partner if it cannot follow the log but can restore this node's snapshots.
-    fn snapshot_successor(
-        &self,
-        now_us: u64,
-        index: PeerIndex,
-    ) -> Result<Partner, RoleCommandError> {
-        let name = self.peers[index].name;
-        let partner = self.partner_at(index, self.register.view().epoch.next(), now_us);
-        let Some(beat) = self.peers[index].heartbeat() else {
-            return Err(RoleCommandError::PeerUnreachable { peer: name });
-        };
-        let idle = matches!(beat.state, NodeState::Spare | NodeState::Withdrawn);
-        let differences = self.peers.differences(beat);
-        if beat.drained {
-            return Err(RoleCommandError::PeerDrained { peer: name });
-        }
-        if !idle || differences.is_empty() {
-            return Err(RoleCommandError::PeerNotInSync { peer: name });
-        }
-        if !self.peers.can_restore_snapshots(beat, self.conversion_target(index).is_some()) {
-            let differences = differences.iter().map(ToString::to_string).collect();
-            return Err(RoleCommandError::PeerIncompatible { peer: name, differences });
-        }
-        let partner = partner.ok_or(RoleCommandError::PeerUnreachable { peer: name })?;
-        Ok(Partner { state_transferred: true, ..partner })
-    }
-
-    /// Advances a switchover in progress. Called on the primary.
-    pub(super) fn poll_switchover(
-        &mut self,
-        now_us: u64,
-        serving: Serving,
-        switchover: ActiveSwitchover,
-        report: &Report,
-    ) {
-        let ActiveSwitchover { partner, by, stage, decided, .. } = switchover;
-        if stage == Stage::Reverting {
-            self.propose(now_us, &serving.backups.ids(), Intent::RevertSwitchover);
-            return;
-        }
-        if let Some(last) = self.switchovers.last.as_mut().filter(|_| report.quiesced) {
-            last.quiet_us.get_or_insert(now_us);
-        }
-        if self.abort_if_failed(now_us, serving, switchover, report) {
-            return;
-        }
-        let restored = self.peers[partner.index].heartbeat().is_some_and(|beat| beat.restored);
-        let stage_done = match (stage, by) {
-            (Stage::CatchingUp, _) => restored,
-            (_, SwitchoverBy::Log) => report.quiesced,
-            (_, SwitchoverBy::Snapshot) => {
-                let complete = report.transfer == Transfer::Complete;
-                report.quiesced && self.has_restored(partner) && complete
-            }
-        };
-        if !stage_done {
-            return;
-        }
-        match stage {
-            Stage::CatchingUp if !self.register.is_binding() => self.quiesce(now_us, switchover),
-            Stage::Quiescing if decided.is_some() => self.finish_switchover(now_us, switchover),
-            _ => self.propose(now_us, &[partner.id], Intent::Switchover(partner)),
-        }
-    }
-
-    /// Handles the register naming the partner as primary. This node becomes its backup after quiescing.
-    pub(super) fn on_switchover_decided(&mut self, now_us: u64) {
-        let Phase::Primary(Serving { activity: Activity::SwitchingOver(switchover), .. }) =
-            self.phase
-        else {
-            return;
-        };
-        match switchover.stage {
-            Stage::Quiescing => self.finish_switchover(now_us, switchover),
-            Stage::CatchingUp | Stage::Reverting => {
-                let decided = Some(self.register.view().epoch);
-                self.quiesce(now_us, ActiveSwitchover { decided, ..switchover });
-            }
-        }
-    }
-
-    fn quiesce(&mut self, now_us: u64, switchover: ActiveSwitchover) {
-        let switchover =
-            ActiveSwitchover { stage: Stage::Quiescing, since_us: now_us, ..switchover };
-        self.set_activity(now_us, Activity::SwitchingOver(switchover));
-        if let Some(last) = &mut self.switchovers.last {
-            last.began_us = now_us;
-        }
-    }
-
+impl Context<'_> {
     /// Returns whether this node can follow the successor's log. This requires the same log version, and each of the
     /// successor's logs must map to a single local worker.
     fn can_follow(&self, switchover: ActiveSwitchover) -> bool {
@@ -412,208 +377,28 @@ impl<R: Register> Member<R> {
             && self.peers.identity().workers <= switchover.partner.workers
     }
 
-    /// Aborts the switchover if it has failed, and returns whether it did. This node then keeps serving.
-    pub(super) fn abort_if_failed(
-        &mut self,
-        now_us: u64,
-        serving: Serving,
-        switchover: ActiveSwitchover,
-        report: &Report,
-    ) -> bool {
-        match switchover.by {
-            SwitchoverBy::Log => self.abort_if_log_failed(now_us, serving, switchover, report),
-            SwitchoverBy::Snapshot => self.abort_if_snapshot_failed(now_us, switchover, report),
-        }
-    }
-
-    /// Aborts a switchover by log if the successor is lost, or if the current stage has timed out.
-    fn abort_if_log_failed(
-        &mut self,
-        now_us: u64,
-        serving: Serving,
-        switchover: ActiveSwitchover,
-        report: &Report,
-    ) -> bool {
-        let ActiveSwitchover { partner, stage, since_us, .. } = switchover;
-        if let Some(removal) = self.removal_reason(now_us, partner, report) {
-            self.note_failure(now_us, partner.id, "the backup was removed from the in-sync set");
-            self.abort_switchover(now_us, switchover);
-            // With the majority rule, `remove_lost_backups` must prepare the removal first.
-            if !self.config.by_majority {
-                self.remove(now_us, serving, partner, removal);
-            }
-            return true;
-        }
-
-        if now_us.saturating_sub(since_us) <= STAGE_TIMEOUT_US {
-            return false;
-        }
-
-        let reason = match stage {
-            Stage::Quiescing => "the backup did not confirm the log in time",
-            _ => "the backup is too far behind in applying the log",
-        };
-        self.note_failure(now_us, partner.id, reason);
-        self.abort_switchover(now_us, switchover);
-        true
-    }
-
-    /// Aborts a switchover by snapshot if the state transfer has failed or stalled.
-    fn abort_if_snapshot_failed(
-        &mut self,
-        now_us: u64,
-        switchover: ActiveSwitchover,
-        report: &Report,
-    ) -> bool {
-        let ActiveSwitchover { partner, since_us, converts_to, .. } = switchover;
-        self.switchovers.note_progress(now_us, report);
-        let is_stalled = now_us.saturating_sub(since_us) > STALL_TIMEOUT_US
-            && !self.switchovers.has_progressed(now_us);
-
-        let converts = converts_to.is_some();
-        let beat = self.peers[partner.index].heartbeat();
-        let is_refused = beat.is_some_and(|beat| beat.state == NodeState::Withdrawn);
-
-        let (reason, is_final) = match self.abort_reason(now_us, partner, report) {
-            None if converts && is_refused => (MISFIT, true),
-            Some(AbortReason::LogFull) if converts => (MISFIT, true),
-            Some(reason) => (reason.description(), false),
-            None if is_stalled => ("the state transfer stalled", true),
-            None => return false,
-        };
-        self.note_failure(now_us, partner.id, reason);
-
-        // Only a final failure is reported to the rollout, which then ends its attempt.
-        self.switchovers.failed_conversion = match converts_to {
-            Some(configuration) if is_final => Some((configuration, reason)),
-            _ => None,
-        };
-        self.abort_switchover(now_us, switchover);
-        true
-    }
-
-    /// Aborts the switchover and resumes serving.
-    fn abort_switchover(&mut self, now_us: u64, switchover: ActiveSwitchover) {
-        let activity = match switchover.decided {
-            None => Activity::Idle,
-            Some(_) => {
-                Activity::SwitchingOver(ActiveSwitchover { stage: Stage::Reverting, ..switchover })
-            }
-        };
-        self.set_activity(now_us, activity);
-    }
-
-    pub(super) fn note_failure(&mut self, now_us: u64, to: NodeId, reason: &'static str) {
-        if let Some(last) = &mut self.switchovers.last {
-            last.failed = Some(reason.to_owned());
-        }
-        self.switchovers.backoff.record_failure(now_us);
-        self.events.push(now_us, Event::SwitchoverFailed { to: to.name, reason });
-    }
-
-    /// Steps down after this node has quiesced and the register names the successor. Becomes a backup if possible, or a
-    /// spare.
-    pub(super) fn finish_switchover(&mut self, now_us: u64, switchover: ActiveSwitchover) {
-        let (view, to) = (self.register.view(), switchover.partner);
-        let (epoch, follows) = (view.epoch, view.has(self.me) && self.can_follow(switchover));
-        self.quarantine = None;
-        self.switchovers.last_completed = Some((now_us, epoch));
-        if let Some(last) = &mut self.switchovers.last {
-            last.epoch = Some(epoch.0);
-            last.handed_over_us = Some(now_us);
-        }
-        self.events.push(now_us, Event::HandedOver { epoch, to: to.id.name });
-        if follows {
-            let primary = Partner { log: epoch, state_transferred: false, since_us: now_us, ..to };
-            self.enter(now_us, Phase::Backup(primary));
-        } else {
-            self.become_spare(now_us, SpareReason::HandedOver);
-        }
-    }
-
     /// Returns whether the old primary reports that it has quiesced, in the view that names this node as primary.
-    pub(super) fn has_quiesced(&self, from: Partner) -> bool {
+    pub fn has_quiesced(&self, from: Partner) -> bool {
         let peer = &self.peers[from.index];
         let quiesced = |beat: &Heartbeat| {
             let stepped_down = matches!(beat.state, NodeState::Backup | NodeState::Spare);
-            stepped_down && beat.view == *self.register.view()
+            stepped_down && beat.view == *self.view
         };
         peer.id() == Some(from.id) && peer.heartbeat().is_some_and(quiesced)
     }
 
-    /// Handles a view that names this joining node as the successor of `from`. In a switchover by snapshot, `from`
-    /// quiesced before it proposed the view. Otherwise this node missed its addition to the set, and acts as a backup.
-    pub(super) fn promote_joining_node(&mut self, now_us: u64, from: Partner) {
+    /// Returns whether this joining node, which the view names as the successor of `from`, may serve. In a switchover by
+    /// snapshot, `from` quiesced before it proposed the view. Otherwise this node missed its addition to the set, and
+    /// acts as a backup.
+    pub fn may_succeed_while_joining(&self, from: Partner) -> bool {
         let switching_over =
             self.peers[from.index].heartbeat().is_some_and(|beat| beat.switching_over);
-        if switching_over || self.has_quiesced(from) || self.register.is_inherited() {
-            self.become_successor(now_us, from);
-        } else {
-            self.finish_join(now_us, from);
-        }
+        switching_over || self.has_quiesced(from) || self.is_inherited
     }
 
-    /// Becomes primary after the register has named this node, which holds the state, as the successor of `from`.
-    pub(super) fn become_successor(&mut self, now_us: u64, from: Partner) {
-        let view = self.register.view();
+    /// Returns whether the old primary is still in the view, although it does not follow this node's log.
+    pub fn must_remove_predecessor(&self, from: Partner) -> bool {
         let beat = self.peers[from.index].heartbeat();
-        if view.has(from.id) && beat.is_none_or(|beat| beat.state != NodeState::Backup) {
-            if self.pending_change.is_none() {
-                self.propose(now_us, &[], Intent::FinishSwitchover(from));
-            }
-            return;
-        }
-        let epoch = view.epoch;
-        // Include incarnations that have ended, because one may have taken over in a view that this node missed. Only a
-        // register change may remove them.
-        let others = view.in_sync.iter().filter(|id| **id != self.me);
-        let backups = others.filter_map(|id| {
-            let index = self.peers.index_of(id.name)?;
-            let workers = self.peers[index].heartbeat().map_or(0, |beat| beat.workers);
-            let (state_transferred, since_us) = (false, now_us);
-            Some(Partner { id: *id, index, workers, log: epoch, state_transferred, since_us })
-        });
-        let backups = backups.collect();
-        let last_seen_us = self.peers[from.index].last_seen_us();
-        self.takeover = Takeover::new(Timeline {
-            epoch: epoch.0,
-            planned: true,
-            last_heartbeat_us: last_seen_us.unwrap_or(now_us),
-            suspected_us: now_us,
-            epoch_won_us: now_us,
-            ..Timeline::default()
-        });
-
-        self.damping.start_hold_down(now_us);
-        self.enter(now_us, Phase::Primary(Serving { backups, activity: Activity::Idle }));
-        self.events.push(now_us, Event::SwitchedOver { epoch, from: from.id.name });
-    }
-
-    /// Returns the new primary while this node should forward late segments to it. After a stall, the receive queue
-    /// may hold copies of whole connections that have ended since.
-    pub(super) fn forward_to(&self, now_us: u64) -> Option<PeerIndex> {
-        let (completed_us, _) = self.switchovers.last_completed?;
-        self.recent_successor(now_us).filter(|_| self.peers.stall_end_us() <= completed_us)
-    }
-
-    /// Returns the peer that serves, if this node has just switched over to it.
-    fn recent_successor(&self, now_us: u64) -> Option<PeerIndex> {
-        let (completed_us, epoch) = self.switchovers.last_completed?;
-        let is_recent = now_us.saturating_sub(completed_us) <= FORWARDING_US;
-        let follows = matches!(self.phase, Phase::Backup(_) | Phase::Joining(_) | Phase::Spare(_));
-        let serves = |index: &PeerIndex| {
-            self.peers[*index]
-                .heartbeat()
-                .is_some_and(|beat| beat.state == NodeState::Primary && beat.view.epoch >= epoch)
-        };
-        self.peers.indices().find(serves).filter(|_| is_recent && follows)
-    }
-
-    /// Records when the successor first reports that it is serving.
-    pub(super) fn note_peer_serves(&mut self, now_us: u64) {
-        let serves = self.recent_successor(now_us).is_some();
-        if let Some(last) = self.switchovers.last.as_mut().filter(|_| serves) {
-            last.peer_serves_us.get_or_insert(now_us);
-        }
+        self.view.has(from.id) && beat.is_none_or(|beat| beat.state != NodeState::Backup)
     }
 }
