@@ -95,7 +95,7 @@ pub const KEYS: &[(&str, Effect, Differs)] = &[
     ("cluster.lan_watch", Switchover, by!(cluster.lan_watch)),
     ("cluster.control_port", Stop, by!(cluster.control_port)),
     ("cluster.mtu", Switchover, by!(cluster.mtu)),
-    ("cluster.tls_without_fence", Reload, by!(cluster.tls_without_fence)),
+    ("cluster.allow_split_brain", Reload, by!(cluster.allow_split_brain)),
     ("cluster.tcp", Switchover, by!(cluster.tcp)),
     ("cluster.commit", Switchover, by!(cluster.commit)),
     ("cluster.commit.rule", Reload, by!(cluster.commit.rule)),
@@ -168,12 +168,12 @@ const EXCEPTIONS: &[(&str, Effect, &str, Differs)] = &[
         by!(|it| it.cluster.waits_for_majority()),
     ),
     (
-        "cluster.tls_without_fence",
+        "cluster.allow_split_brain",
         Switchover,
         "sessions of removed services may need it",
         |old, new| {
-            old.cluster.tls_without_fence
-                && !new.cluster.tls_without_fence
+            old.cluster.allow_split_brain
+                && !new.cluster.allow_split_brain
                 && new.cluster.tls.is_empty()
         },
     ),

@@ -43,7 +43,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use strict_toml::Lines;
 use worker_config::PoolCheck;
 
-pub use cluster::groups::{GroupBy, pools_of};
+pub use cluster::groups::GroupBy;
 pub use cluster::size::Size;
 pub use error::{ConfigError, Problem, printable};
 pub use node::host::Host;
@@ -142,9 +142,10 @@ pub struct Cluster {
     /// The settings of each service that terminates TLS, by name.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub tls: BTreeMap<String, ServiceTls>,
-    /// Whether TLS is allowed although a split brain is possible.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub tls_without_fence: bool,
+    /// Whether the features that need a single primary are allowed although a split brain is possible. The manifest must
+    /// equal that of 0.7.0, which has another name for it.
+    #[serde(rename = "tls_without_fence", skip_serializing_if = "std::ops::Not::not")]
+    pub allow_split_brain: bool,
 }
 
 fn is_one(groups: &u8) -> bool {

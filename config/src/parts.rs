@@ -115,7 +115,7 @@ impl NodeConfig {
 
     /// Returns the settings of a group's shards on this node.
     pub fn settings(&self, group: u8) -> Arc<Settings> {
-        let allows_tls = self.register.prevents_split_brain() || self.cluster.tls_without_fence;
+        let allows_tls = self.register.prevents_split_brain() || self.cluster.allow_split_brain;
         let builder = self.cluster.engine(group).with(|it| it.forbids_tls = !allows_tls);
         builder.build().expect("a validated file should give valid settings")
     }

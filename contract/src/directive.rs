@@ -123,6 +123,9 @@ pub struct Directive {
     /// An exception to `silent`: established forwarded connections continue, because a successor would translate them
     /// identically. This does not apply to single-writer pools.
     pub keeps_forwarding: bool,
+    /// Pass no client's data to a pool with a single writer or a stateful standby, because a node that this one cannot
+    /// see may be about to choose another writer.
+    pub stops_writers: bool,
     /// The log shared with each peer, by peer index. A primary writes these logs, whereas a backup or joining node
     /// receives exactly one.
     pub logs: [Option<PeerLog>; MAX_PEERS],
@@ -153,6 +156,7 @@ impl Directive {
         role: Role::Spare,
         silent: false,
         keeps_forwarding: false,
+        stops_writers: false,
         logs: [None; MAX_PEERS],
         quiesce: 0,
         forward_to: None,
@@ -264,7 +268,7 @@ pub struct Report {
     pub conflict_us: Option<u64>,
     /// The results of probing the further networks. A network's item is the index of its first VIP.
     pub networks: Outcomes,
-    /// Whether each VIP of a further network has a gateway. The item is the VIP's index.
+    /// Whether each VIP's gateway responds. The item is the VIP's index.
     pub gateways: Outcomes,
     /// The results of this node's own health checks.
     pub checks: Outcomes,

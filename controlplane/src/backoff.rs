@@ -16,6 +16,10 @@ impl Backoff {
         self.failures += 1;
     }
 
+    pub fn left_us(&self, now_us: u64) -> u64 {
+        self.not_before_us.saturating_sub(now_us)
+    }
+
     pub fn is_due(&self, now_us: u64) -> bool {
         now_us >= self.not_before_us
     }

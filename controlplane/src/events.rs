@@ -164,9 +164,14 @@ pub enum Event {
     /// The node that may hold the connections has not returned, so this node starts without them. Action: Repair that
     /// node.
     GaveUpHolder { holder: NodeId },
-    /// This primary was paused or disconnected for so long that another node may have replaced it. It admits no clients
-    /// until the register has confirmed its role. Action: Restore its network and a majority of the voters.
+    /// Another node may have replaced this primary, which was paused or disconnected, or saw it announce the VIPs. It
+    /// admits no clients until the register has confirmed its role. Action: Restore its network and a majority of the
+    /// voters.
     LeaseLapsed,
+    /// This primary has reached neither the register nor all peers for 25 s, so its pools with a single writer or a
+    /// stateful standby are paused. Action: Restore a majority of the voters, or promote this node if the other
+    /// machines are down.
+    WritersStopped,
     /// No node holds the previous connections, so their clients are reset. Action: Find out why all nodes stopped.
     FreshStart { epoch: Epoch },
     /// This node was out of sync, and serves with the forwarded connections that it knew. Action: Repair the previous
@@ -233,7 +238,7 @@ table! {
     BecameBackup { epoch, primary } => "became_backup", Info,
         "became backup of {primary} in epoch {epoch}";
     LoneStart { epoch, unpaired_peer: None } => "lone_start", Warning,
-        "no peer found: started serving alone in epoch {epoch}; a node that starts later will join";
+        "no peer is available: started serving alone in epoch {epoch}; a node that starts later will join";
     LoneStart { epoch, unpaired_peer: Some(peer) } => "lone_start", Error,
         "started serving alone in epoch {epoch}: {peer} is running, but the nodes could not form a pair; unless \
          {peer} joins by itself, fix the errors logged above and those that `holdfast status` shows on {peer}";
@@ -353,8 +358,11 @@ table! {
         "{holder} has not returned within node.holder_timeout_s, and nothing responds for the VIPs: continuing \
          without it";
     LeaseLapsed => "lease_lapsed", Warning,
-        "this node was paused or disconnected for so long that a peer may have replaced it; traffic is suspended until \
-         the register confirms its role";
+        "a peer may have replaced this node, which was paused or disconnected, or saw another host announce the VIPs; \
+         traffic is suspended until the register confirms its role";
+    WritersStopped => "writers_stopped", Error,
+        "pools with a single writer or a stateful standby are paused, because this node cannot renew its role; restore \
+         the register, or see `holdfast promote --help` if the other machines are down";
     Duplicate { peer, other } => "duplicate", Error,
         "two processes are running as node {peer}, with the incarnations {} and {other}; turn off the cloned machine or \
          the second process", peer.incarnation;
@@ -370,7 +378,7 @@ table! {
         "no in-sync node remains: started serving alone in epoch {epoch} with the forwarded connections that this node \
          knew; other connections will be reset, and recent backend commands may be missing";
     Promoted => "promoted", Warning,
-        "promoted by an operator: started serving without the register; relayed connections will be reset";
+        "promoted by an operator: serving without the register";
     FreshStart { epoch } => "starts_afresh", Warning,
         "no remaining node holds the connections of epoch {epoch}: starting with an empty state; existing client \
          connections will be reset";

@@ -37,6 +37,7 @@ pub enum Test {
     Router = 9,
     Networks = 10,
     Loss = 11,
+    Claim = 12,
 }
 
 /// How much of the service a node could not provide.
@@ -48,7 +49,7 @@ pub enum Impairment {
 }
 
 impl Test {
-    pub const ALL: [Test; 12] = {
+    pub const ALL: [Test; 13] = {
         use Test::*;
         [
             Lan,
@@ -63,6 +64,7 @@ impl Test {
             Router,
             Networks,
             Loss,
+            Claim,
         ]
     };
 
@@ -82,6 +84,7 @@ impl Test {
             Test::Router => "router",
             Test::Networks => "networks",
             Test::Loss => "loss",
+            Test::Claim => "claim",
         }
     }
 
@@ -97,7 +100,7 @@ impl Test {
 
     pub(crate) fn impairment(self) -> Impairment {
         match self {
-            Test::Lan | Test::Forwarding | Test::Networks => Impairment::Total,
+            Test::Lan | Test::Forwarding | Test::Networks | Test::Claim => Impairment::Total,
             Test::Services | Test::BackendPaths | Test::Mtu | Test::Checks | Test::Loss => {
                 Impairment::Partial
             }
@@ -119,7 +122,8 @@ impl fmt::Display for Test {
                  and addresses"
             }
             Test::Services => {
-                "its host blocks a service that a peer's host admits; compare their firewalls, routes and gateways"
+                "its host blocks a service that a peer's host admits, or it cannot reach a gateway that a peer reaches; \
+                 compare their firewalls, routes and gateways"
             }
             Test::BackendPaths => {
                 "its host blocks the traffic with a backend, unlike a peer's host; compare their firewalls and routes"
@@ -144,6 +148,10 @@ impl fmt::Display for Test {
                 "it has lost a network; see the networks line of its status, and check that cable, switch port and VLAN"
             }
             Test::Loss => "its network loses many packets; check its cable, NIC and switch port",
+            Test::Claim => {
+                "its node.claim command could not move the VIPs; see claim_failed in its log, repair the command, and \
+                 restart that node or run `holdfast switchover --force`"
+            }
             Test::Disk => {
                 "its voter cannot write register.state; repair the disk, and the voter resumes"
             }
@@ -250,6 +258,8 @@ pub(crate) struct Assessor {
     pub clients: clients::Sample,
     /// Whether the NIC of a further network has lost its carrier.
     pub lacks_network_carrier: bool,
+    /// Whether the last attempt to move the VIPs to this node by a command has failed.
+    pub has_failed_claim: bool,
     pub own: Fitness,
     comparisons: [Comparison; COMPARED.len()],
 }
@@ -298,7 +308,7 @@ impl Assessor {
         let PathResults { is_blocked, services, backends, mtu, served } = self.paths;
         let is_blocked = is_blocked && served.services | served.backends == 0;
 
-        // Only hosts have path probes, and only appliances have further networks.
+        // Only hosts have path probes, and only appliances probe their gateways.
         let services = if services == Outcomes::default() { evidence.gateways } else { services };
 
         let mut register = Outcomes::default();
@@ -318,6 +328,7 @@ impl Assessor {
             .with(Test::Forwarding, is_blocked)
             .with(Test::Clients, self.clients.failed_client().is_some() && !is_blocked)
             .with(Test::Router, evidence.lacks_session)
+            .with(Test::Claim, self.has_failed_claim)
             .with(Test::Disk, evidence.has_failed_disk);
         for (index, test) in COMPARED.into_iter().enumerate() {
             let comparison = &mut self.comparisons[index];

@@ -249,8 +249,16 @@ impl<R: Register> Node<R> {
         self.members.iter_mut().for_each(|member| member.note_negotiation(now_us, is_negotiating));
     }
 
+    /// Records whether the NICs of all further networks have a carrier.
     pub fn note_network_carrier(&mut self, has_carrier: bool) {
-        self.members.iter_mut().for_each(|member| member.note_network_carrier(has_carrier));
+        for member in &mut self.members {
+            member.fitness_mut().lacks_network_carrier = !has_carrier;
+        }
+    }
+
+    /// Records whether `node.claim` has moved the VIPs to this node. A cluster with that command has only one group.
+    pub fn note_claim(&mut self, has_succeeded: bool) {
+        self.members[0].fitness_mut().has_failed_claim = !has_succeeded;
     }
 
     /// Records the latest results of probing the host's routing and firewall.

@@ -8,7 +8,9 @@ use std::{
 };
 
 use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, unbounded};
+use runner::Request;
 use tracing::{debug, error, info};
+use worker::WakingSender;
 
 use super::command::{self, Outcome};
 use config::NodeConfig;
@@ -50,8 +52,8 @@ impl Claims {
     }
 }
 
-/// Starts the thread if `node.claim` is configured.
-pub fn start(config: &NodeConfig) -> io::Result<Option<Claims>> {
+/// Starts the thread if `node.claim` is configured. The command's results go to the `claim` fitness test.
+pub fn start(config: &NodeConfig, control: WakingSender<Request>) -> io::Result<Option<Claims>> {
     let Some(command) = config.node.claim.clone() else { return Ok(None) };
     let vips: Vec<String> = config.cluster.vips.iter().map(|vip| vip.address.to_string()).collect();
     let (vips, node) = (vips.join(" "), config.node.name.clone());
@@ -61,7 +63,13 @@ pub fn start(config: &NodeConfig) -> io::Result<Option<Claims>> {
         let run = |is_refresh, is_canceled: &dyn Fn() -> bool| {
             run(&command, &variables, is_refresh, is_canceled)
         };
-        maintain_claim(&updates, DELAYS, run);
+        let report = |has_succeeded| {
+            let request: Request =
+                Box::new(move |control, _| control.node.note_claim(has_succeeded));
+            // The next run reports its result again.
+            let _busy = control.try_send(request);
+        };
+        maintain_claim(&updates, DELAYS, run, report);
     };
     let thread = thread::Builder::new().name("claim".into()).spawn(work)?;
     Ok(Some(Claims { sender, thread }))
@@ -69,11 +77,15 @@ pub fn start(config: &NodeConfig) -> io::Result<Option<Claims>> {
 
 /// Runs `claim` while this node is primary: retries until it succeeds, then refreshes the claim periodically. `claim`
 /// is passed whether the previous attempt succeeded, and a function that checks for cancellation.
+///
+/// `report` learns whether the address has been moved. A failed refresh leaves it where it is, so that does not count.
 fn maintain_claim(
     updates: &Receiver<bool>,
     delays: Delays,
     mut claim: impl FnMut(bool, &dyn Fn() -> bool) -> bool,
+    mut report: impl FnMut(bool),
 ) {
+    let mut has_moved = false;
     let (mut serves, mut succeeded, mut delay) = (false, false, delays.first);
     loop {
         let received = match serves {
@@ -84,7 +96,7 @@ fn maintain_claim(
             Ok(update) => {
                 // Only the latest update matters.
                 serves = updates.try_iter().last().unwrap_or(update);
-                (succeeded, delay) = (false, delays.first);
+                (succeeded, has_moved, delay) = (false, false, delays.first);
             }
             Err(RecvTimeoutError::Timeout) if succeeded => delay = (delay * 2).min(delays.max),
             Err(RecvTimeoutError::Timeout) => {}
@@ -92,6 +104,11 @@ fn maintain_claim(
         }
         if serves {
             succeeded = claim(succeeded, &|| !updates.is_empty());
+            has_moved |= succeeded;
+            // A canceled command proves nothing.
+            if updates.is_empty() {
+                report(has_moved);
+            }
         }
     }
 }
@@ -154,13 +171,18 @@ mod tests {
         let (sender, updates) = unbounded();
         sender.send(true).unwrap();
         let (mut sender, mut previous) = (Some(sender), Vec::new());
-        maintain_claim(&updates, delays, |is_refresh, _| {
-            previous.push(is_refresh);
-            if previous.len() == succeed.len() {
-                drop(sender.take());
-            }
-            succeed[previous.len() - 1]
-        });
+        maintain_claim(
+            &updates,
+            delays,
+            |is_refresh, _| {
+                previous.push(is_refresh);
+                if previous.len() == succeed.len() {
+                    drop(sender.take());
+                }
+                succeed[previous.len() - 1]
+            },
+            drop,
+        );
         previous
     }
 
@@ -173,6 +195,20 @@ mod tests {
         // These calls return immediately only if the correct delay is selected each time.
         claims(Delays { first: NEVER, max: NEVER, ..NO_DELAY }, &[false, false, true]);
         claims(Delays { after_failure: NEVER, ..NO_DELAY }, &[true, true, true]);
+    }
+
+    #[test]
+    fn only_a_claim_that_has_never_succeeded_is_reported_as_failed() {
+        let (sender, updates) = unbounded();
+        sender.send(true).unwrap();
+        let (mut sender, mut results, mut reports) =
+            (Some(sender), vec![false, true, false], vec![]);
+        let claim = |_, _: &dyn Fn() -> bool| {
+            sender.take_if(|_| results.len() == 1);
+            results.remove(0)
+        };
+        maintain_claim(&updates, NO_DELAY, claim, |has_moved| reports.push(has_moved));
+        assert_eq!(reports, [false, true, true]);
     }
 
     #[test]
@@ -189,9 +225,12 @@ mod tests {
         sender.send(true).unwrap();
         sender.send(false).unwrap();
         drop(sender);
-        maintain_claim(&updates, NO_DELAY, |_, _| {
-            panic!("a demoted node must not claim the address")
-        });
+        maintain_claim(
+            &updates,
+            NO_DELAY,
+            |_, _| panic!("a demoted node must not claim the address"),
+            drop,
+        );
     }
 
     #[test]
@@ -201,17 +240,22 @@ mod tests {
         let (mut sender, mut runs) = (Some(sender), 0);
         let command = ["sleep", "60"].map(String::from);
         let started = Instant::now();
-        maintain_claim(&updates, NO_DELAY, |_, is_canceled| {
-            runs += 1;
-            if runs == 2 {
-                drop(sender.take());
-                return true;
-            }
-            for serves in [false, true] {
-                sender.as_ref().unwrap().send(serves).unwrap();
-            }
-            run(&command, &[], false, is_canceled)
-        });
+        maintain_claim(
+            &updates,
+            NO_DELAY,
+            |_, is_canceled| {
+                runs += 1;
+                if runs == 2 {
+                    drop(sender.take());
+                    return true;
+                }
+                for serves in [false, true] {
+                    sender.as_ref().unwrap().send(serves).unwrap();
+                }
+                run(&command, &[], false, is_canceled)
+            },
+            drop,
+        );
         assert!(runs == 2 && started.elapsed() < Duration::from_secs(30));
     }
 

@@ -373,7 +373,10 @@ fn start(
     let built = dataplane.built;
     let configs = &core.configs;
 
-    let logs = start_logs(config, configs, dataplane.member_events, built.events, built.ends)?;
+    let claims = claim::start(config, dataplane.control.clone())
+        .context("cannot start the node.claim thread")?;
+    let logs =
+        start_logs(config, configs, claims, dataplane.member_events, built.events, built.ends)?;
     let names = ResolverThread::start(configs, &built.queries)
         .context("cannot start the DNS resolver thread")?;
     let register = core.register_task.as_ref().map(RegisterThread::handle);
@@ -556,12 +559,12 @@ fn shares(open: &mut OpenPort, workers: usize) -> anyhow::Result<Vec<DpdkNic>> {
 fn start_logs(
     config: &NodeConfig,
     configs: &Arc<ConfigStore>,
+    claims: Option<claim::Claims>,
     member_events: Receiver<runner::Stamped>,
     worker_events: Receiver<worker::events::Stamped>,
     ends: Receiver<ConnectionEnd>,
 ) -> anyhow::Result<Logs> {
     // The logging thread sees the changes of VIP ownership, so it also triggers `node.claim`.
-    let claims = claim::start(config).context("cannot start the node.claim thread")?;
     let ownership = claims.as_ref().map(claim::Claims::sender);
 
     let history = Arc::new(api::EventLog::default());

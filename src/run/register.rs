@@ -12,7 +12,7 @@ use quorum::{
 };
 
 use super::fence;
-use config::{Etcd, Fence, NodeConfig, Raft, Register, Secret};
+use config::{Fence, NodeConfig, Raft, Register, Secret};
 pub use handle::Handle;
 
 #[derive(Debug)]
@@ -72,8 +72,8 @@ pub fn open(
         }
         Register::Learner(_) => Ok((vec![AnyRegister::Quorum(QuorumRegister::learner())], None)),
         Register::Etcd(etcd) => {
-            let (registers, threads) =
-                open_etcd(etcd, groups, init).context("cannot open the etcd register")?;
+            let (registers, threads) = open_etcd(&etcd.setup(config), groups, init)
+                .context("cannot open the etcd register")?;
             Ok((registers, Some(RegisterThread::Etcd(threads))))
         }
     }
@@ -93,13 +93,12 @@ pub fn witness_obstacle(running: &NodeConfig, new: &NodeConfig) -> Option<String
 
 /// Opens the etcd registers without waiting for etcd. Until it responds, the node has no view and cannot change it.
 fn open_etcd(
-    config: &Etcd,
+    setup: &etcd::thread::Setup,
     groups: u8,
     init: bool,
 ) -> Result<(Vec<AnyRegister>, Vec<etcd::thread::RegisterThread>), etcd::thread::RegisterError> {
-    let setup = config.setup();
     if init {
-        etcd::thread::create_group_keys(&setup, groups)?;
+        etcd::thread::create_group_keys(setup, groups)?;
     }
     let start = |group| {
         let (register, channels) = QuorumRegister::new(View::default());

@@ -35,7 +35,7 @@ const EDITS: &[(&str, &str)] = &[
     ("cluster.lan_watch", "/^shards/a lan_watch = false"),
     ("cluster.control_port", "/^shards/a control_port = 7600"),
     ("cluster.mtu", "/^shards/a mtu = 1400"),
-    ("cluster.tls_without_fence", "/^shards/a tls_without_fence = true"),
+    ("cluster.allow_split_brain", "/^shards/a allow_split_brain = true"),
     ("cluster.tcp", r"/^\[cluster.commit\]/i [cluster.tcp]\nttl = 99"),
     ("cluster.commit", "s/^confirm_bytes = .*/confirm_bytes = 32768/"),
     ("cluster.commit.rule", r#"s/^rule = .*/rule = "majority"/"#),

@@ -187,7 +187,7 @@ fn key_file_yields_the_keys_that_0_1_0_reported() {
 #[test]
 fn view_in_etcd_opens() {
     let value = std::fs::read(stored("0.1.0/etcd-view.json")).unwrap();
-    let mut proposer = Proposer::default();
+    let mut proposer = Proposer::new(Default::default());
     proposer.handle_reply(&Operation::Read, Reply::Value(Some(value)));
 
     let view = proposer.view();

@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use contract::MAX_PEERS;
 use engine::{
     addr::Addr,
-    settings::{PoolSettings, ServiceKind, ServiceSettings},
     wire::ethernet::Mac,
 };
 use serde::Serialize;
@@ -72,7 +71,7 @@ impl Cluster {
         for service in &self.services {
             let vips = self.vips.iter().map(|vip| Addr::from(vip.address));
             let vips: Vec<Addr> = vips.filter(|vip| service.has_vip(*vip)).collect();
-            for pool in pools_of(service) {
+            for pool in service.pools() {
                 if let Some(used) = by_pool.get_mut(usize::from(pool)) {
                     used.extend(vips.iter().copied());
                 }
@@ -100,12 +99,6 @@ impl Cluster {
         }
         pool
     }
-}
-
-pub fn pools_of(service: &ServiceSettings) -> Vec<u16> {
-    let ServiceKind::Relay { pool } = service.kind else { return Vec::new() };
-    let routed = service.clients.routes.iter().map(|route| route.pool);
-    routed.chain((!service.clients.routes_only).then_some(pool)).collect()
 }
 
 /// Validates and returns `groups`, `group_by` and `copies`.

@@ -93,7 +93,7 @@ pub fn read(
         absolute_names: pools::absolute_names(&section.pools),
         dotfiles: roots.iter().filter(|root| root.dotfiles).map(|root| root.name.clone()).collect(),
         tls,
-        tls_without_fence: section.tls_without_fence,
+        allow_split_brain: section.allow_split_brain,
     };
     Some((cluster, roots))
 }

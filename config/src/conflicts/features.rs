@@ -135,10 +135,10 @@ pub static CLEAR_LOG: Feature = Feature {
 
 pub static SPLIT_BRAIN: Feature = Feature {
     name: "a pair without a witness, etcd or a fence",
-    setting: "no `[register]`, unless you set `tls_without_fence`",
+    setting: "no `[register]`, unless you set `allow_split_brain`",
     key: "register",
     test: Test::File(|file| {
-        !file.register.prevents_split_brain() && !file.cluster.tls_without_fence
+        !file.register.prevents_split_brain() && !file.cluster.allow_split_brain
     }),
 };
 

@@ -11,7 +11,7 @@ use engine::settings::{PoolSettings, ServiceSettings};
 
 use crate::checker::Checker;
 use crate::schema::{NodeFile, PoolSection, ServiceSection};
-use crate::{Cluster, Node, Register, pools_of};
+use crate::{Cluster, Node, Register};
 
 pub use table::CONFLICTS;
 
@@ -164,7 +164,7 @@ impl<'a> File<'a> {
     fn overlap(&self, scope: Scope, others: &BTreeSet<Scope>) -> Option<Scope> {
         let pools = match scope {
             Scope::File => return others.first().copied(),
-            Scope::Service(index) => pools_of(self.services[index].as_ref()?.settings),
+            Scope::Service(index) => self.services[index].as_ref()?.settings.pools().collect(),
             Scope::Pool(_) => Vec::new(),
         };
 

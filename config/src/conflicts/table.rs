@@ -3,6 +3,9 @@
 use super::Conflict;
 use super::features::*;
 
+const ONE_PRIMARY: &str = "configure [register] as described in high-availability.md, or accept the risk with \
+    allow_split_brain = true in [cluster], which 0.7.0 calls tls_without_fence";
+
 pub static CONFLICTS: &[Conflict] = &[
     Conflict {
         feature: &REPLAY,
@@ -92,7 +95,19 @@ pub static CONFLICTS: &[Conflict] = &[
         feature: &TLS,
         excludes: &[&SPLIT_BRAIN],
         reason: "two primaries would reuse nonces, which breaks the encryption",
-        remedy: "configure [register] as described in tls.md, or accept the risk with tls_without_fence = true in [cluster]",
+        remedy: ONE_PRIMARY,
+    },
+    Conflict {
+        feature: &SINGLE_WRITER,
+        excludes: &[&SPLIT_BRAIN],
+        reason: "two primaries could choose different writers, and acknowledged writes would be lost",
+        remedy: ONE_PRIMARY,
+    },
+    Conflict {
+        feature: &STATEFUL_STANDBY,
+        excludes: &[&SPLIT_BRAIN],
+        reason: "two primaries could each continue with another backend, and acknowledged writes would be lost",
+        remedy: ONE_PRIMARY,
     },
     Conflict {
         feature: &COMMIT_EARLY,

@@ -6,9 +6,10 @@ use std::{
     time::Duration,
 };
 
-use ::etcd::{Endpoint, Identity, Login, Tls, thread::Setup};
+use ::etcd::{Endpoint, Identity, Login, Owner, Tls, thread::Setup};
 use strict_toml::read_bytes;
 
+use crate::NodeConfig;
 use crate::checker::Checker;
 use crate::schema::RegisterSection;
 
@@ -29,10 +30,17 @@ pub struct Etcd {
 }
 
 impl Etcd {
-    /// Returns the settings for the register thread.
-    pub fn setup(&self) -> Setup {
+    /// Returns the settings for the register thread of the node with this configuration.
+    pub fn setup(&self, config: &NodeConfig) -> Setup {
+        let own = config.node.lan.addresses.iter().map(|own| own.address);
+        let owner = Owner {
+            secret: config.cluster.secret.fingerprint(),
+            vips: config.cluster.vips.iter().map(|vip| vip.address).collect(),
+            nodes: own.chain(config.peers.iter().map(|peer| peer.lan)).collect(),
+        };
+
         let Etcd { endpoints, key, login, tls, timeout, .. } = self.clone();
-        Setup { endpoints, key, login, tls, timeout }
+        Setup { endpoints, key, owner, login, tls, timeout }
     }
 }
 

@@ -99,10 +99,11 @@ pub struct ClusterSection {
     /// MTU of the service LAN, 576 (1280 with IPv6) to 9216 bytes. Default: 1500.
     #[serde(default = "default::mtu")]
     pub mtu: u16,
-    /// Whether a pair without a witness, etcd or a fence may terminate TLS, despite the [risk to its
-    /// encryption](tls.md#requirements). Default: false.
-    #[serde(default)]
-    pub tls_without_fence: bool,
+    /// Whether a pair without a witness, etcd or a fence may terminate TLS, or have a single writer or a stateful
+    /// standby, despite the [risk](high-availability.md#preventing-split-brain). It is also accepted as
+    /// `tls_without_fence`. Default: false.
+    #[serde(default, alias = "tls_without_fence")]
+    pub allow_split_brain: bool,
     #[serde(default)]
     pub tcp: TcpSection,
     #[serde(default)]

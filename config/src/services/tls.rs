@@ -15,7 +15,6 @@ use engine::{
 use serde::{Serialize, Serializer};
 
 use crate::checker::Checker;
-use crate::cluster::groups::pools_of;
 use crate::schema::ServiceSection;
 use crate::{Cluster, Encryption, Node};
 
@@ -180,7 +179,7 @@ fn check_service(
     if matches!(service.kind, ServiceKind::Http { .. }) {
         reject_h2("the http service does not support HTTP/2".into());
     }
-    let pools = pools_of(service).into_iter().filter_map(|it| cluster.pools.get(usize::from(it)));
+    let pools = service.pools().filter_map(|it| cluster.pools.get(usize::from(it)));
     for pool in pools {
         if pool.replay().is_some_and(|it| it.is_http) || pool.standby().is_some_and(|it| it.is_http)
         {

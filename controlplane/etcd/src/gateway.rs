@@ -5,7 +5,6 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use controlplane::View;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use thiserror::Error;
@@ -28,10 +27,15 @@ pub fn request(key: &str, operation: &Operation) -> (&'static str, String) {
     let (compare, next) = match operation {
         // Reads are linearizable by default.
         Operation::Read => return ("/v3/kv/range", json!({ "key": key }).to_string()),
-        Operation::Create => {
+        Operation::TestWrite => {
+            let never = json!({ "key": key, "target": "CREATE", "result": "LESS",
+                "create_revision": "0" });
+            (never, &Vec::new())
+        }
+        Operation::Create(value) => {
             let absent = json!({ "key": key, "target": "CREATE", "result": "EQUAL",
                 "create_revision": "0" });
-            (absent, &View::default())
+            (absent, value)
         }
         Operation::Swap { expected, next } => {
             let same = json!({ "key": key, "target": "VALUE", "result": "EQUAL",
@@ -41,7 +45,7 @@ pub fn request(key: &str, operation: &Operation) -> (&'static str, String) {
     };
     let body = json!({
         "compare": [compare],
-        "success": [{ "request_put": { "key": key, "value": STANDARD.encode(next.to_json()) } }],
+        "success": [{ "request_put": { "key": key, "value": STANDARD.encode(next) } }],
         "failure": [{ "request_range": { "key": key } }],
     });
     ("/v3/kv/txn", body.to_string())
@@ -135,7 +139,7 @@ mod tests {
     const KEY: &str = "/holdfast/lab/view";
 
     fn swap() -> Operation {
-        Operation::Swap { expected: b"before".to_vec(), next: View::default() }
+        Operation::Swap { expected: b"before".to_vec(), next: b"after".to_vec() }
     }
 
     #[test]
@@ -155,7 +159,7 @@ mod tests {
         assert_eq!(body["compare"][0]["target"], "VALUE");
         assert_eq!(body["compare"][0]["value"], STANDARD.encode("before"));
         let put = STANDARD.decode(body["success"][0]["request_put"]["value"].as_str().unwrap());
-        assert_eq!(put.unwrap(), View::default().to_json().into_bytes());
+        assert_eq!(put.unwrap(), b"after");
         assert_eq!(body["failure"][0]["request_range"]["key"], STANDARD.encode(KEY));
     }
 

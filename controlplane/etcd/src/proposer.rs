@@ -5,7 +5,7 @@
 //! transaction can succeed only if it is based on the current view. If the first attempt did succeed, the retry fails
 //! and etcd returns exactly the view that was proposed.
 //!
-//! If the key is missing, or holds an invalid view or one older than the decided view, the proposer reports the problem
+//! If the key is missing, or holds an invalid view, another cluster's, or one older than the decided view, the proposer reports the problem
 //! and never overwrites the key.
 
 use contract::Epoch;
@@ -13,16 +13,19 @@ use controlplane::View;
 use controlplane::register::{Change, ViewError};
 use thiserror::Error;
 
+use crate::owner::Owner;
+
 /// An etcd operation on the cluster's key.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::large_enum_variant, reason = "only one operation exists at a time")]
 pub enum Operation {
     /// Reads the key with a linearizable read.
     Read,
-    /// Creates the key, if it does not exist, with the view of a cluster that has not formed yet.
-    Create,
+    /// Reads the key in a transaction whose write never applies. etcd refuses that if it would refuse a real write.
+    TestWrite,
+    /// Creates the key with this value, if it does not exist.
+    Create(Vec<u8>),
     /// Sets the key to `next` if its value is exactly `expected`.
-    Swap { expected: Vec<u8>, next: View },
+    Swap { expected: Vec<u8>, next: Vec<u8> },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -46,6 +49,12 @@ pub enum KeyError {
     #[error("{0}; the value was not written by Holdfast, so restore the cluster's view")]
     Foreign(#[from] ViewError),
     #[error(
+        "the key belongs to {}; give this cluster its own cluster.name or register.prefix, or delete the key if that \
+         cluster no longer exists",
+        .0.describe()
+    )]
+    OtherCluster(Owner),
+    #[error(
         "the key holds the view of epoch {found}, but epoch {known} was already decided: etcd was restored from an \
          old backup, or the key was modified manually; see docs/operations.md#repair-the-key-in-etcd"
     )]
@@ -60,6 +69,7 @@ pub enum KeyError {
 /// Proposes one node's changes to etcd and learns the decided views.
 #[derive(Debug)]
 pub struct Proposer {
+    owner: Owner,
     /// The latest view that is known to be decided.
     view: View,
     /// The exact bytes of `view` as stored in etcd. `None` before the first read and while there is an error.
@@ -73,9 +83,11 @@ pub struct Proposer {
     error: Option<KeyError>,
 }
 
-impl Default for Proposer {
-    fn default() -> Self {
+impl Proposer {
+    #[must_use]
+    pub fn new(owner: Owner) -> Proposer {
         Proposer {
+            owner,
             view: View::default(),
             stored: None,
             pending: None,
@@ -84,9 +96,7 @@ impl Default for Proposer {
             error: None,
         }
     }
-}
 
-impl Proposer {
     /// Returns the latest view that is known to be decided.
     #[must_use]
     pub fn view(&self) -> &View {
@@ -126,7 +136,8 @@ impl Proposer {
         let change = change
             .filter(|change| self.replied_since_proposal || !change.excludes_a_node_of(&self.view));
         if let (Some(change), Some(stored)) = (change, &self.stored) {
-            return Some(Operation::Swap { expected: stored.clone(), next: change.next.clone() });
+            let next = self.owner.value_of(&change.next);
+            return Some(Operation::Swap { expected: stored.clone(), next });
         }
         self.needs_read.then_some(Operation::Read)
     }
@@ -134,13 +145,10 @@ impl Proposer {
     pub fn handle_reply(&mut self, operation: &Operation, response: Reply) {
         self.needs_read = false;
         match (operation, response) {
-            (Operation::Swap { next, .. }, Reply::Written) => {
-                self.adopt(next.to_json().into_bytes())
+            (Operation::Swap { next, .. } | Operation::Create(next), Reply::Written) => {
+                self.adopt(next.clone())
             }
-            (Operation::Create, Reply::Written) => {
-                self.adopt(View::default().to_json().into_bytes())
-            }
-            (Operation::Read, Reply::Written) => {}
+            (Operation::Read | Operation::TestWrite, Reply::Written) => {}
             (_, Reply::Value(Some(bytes))) => self.adopt(bytes),
             (_, Reply::Value(None)) => {
                 let known = self.decided_epoch();
@@ -159,6 +167,9 @@ impl Proposer {
     }
 
     fn adopt(&mut self, bytes: Vec<u8>) {
+        if let Some(other) = self.owner.other_in(&bytes) {
+            return self.fail(KeyError::OtherCluster(other));
+        }
         let view = match View::from_json(&bytes) {
             Ok(view) => view,
             Err(error) => return self.fail(error.into()),

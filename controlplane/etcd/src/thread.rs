@@ -11,14 +11,17 @@ use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::sleep;
 use tracing::{info, warn};
 
-use crate::client::{Client, ConnectionConfig, Login};
+use crate::client::{Client, ClientError, ConnectionConfig, Login};
 use crate::endpoint::Endpoint;
-use crate::proposer::{Operation, Proposer, Reply};
+use crate::owner::Owner;
+use crate::proposer::{KeyError, Operation, Proposer, Reply};
 use crate::tls::Tls;
 use crate::watch::watch_key;
 
 /// Interval between reads. Polling avoids depending on the watch and detects an etcd outage before etcd is needed.
 const POLL: Duration = Duration::from_secs(1);
+/// Interval between tests of whether etcd accepts writes. Each goes through its log, but creates no revision.
+const TEST_WRITES: Duration = Duration::from_secs(2);
 /// Interval between reads while a pending change is blocked by a problem with the key.
 const POLL_PENDING: Duration = Duration::from_millis(200);
 /// Delay before retrying after every endpoint has failed.
@@ -32,8 +35,9 @@ const CREATE_TIMEOUT: Duration = Duration::from_secs(15);
 pub struct Setup {
     /// The members of the etcd cluster. Must not be empty.
     pub endpoints: Vec<Endpoint>,
-    /// The key that holds the view. No other cluster may use it.
+    /// The key that holds the view.
     pub key: String,
+    pub owner: Owner,
     pub login: Option<Login>,
     /// TLS settings, required for `https` endpoints.
     pub tls: Option<Tls>,
@@ -52,6 +56,8 @@ pub enum RegisterError {
          its nodes and delete the key first, which loses all connections"
     )]
     Exists { key: String },
+    #[error("cannot create {key}: {problem}")]
+    Unusable { key: String, problem: KeyError },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -88,14 +94,12 @@ pub fn create_key(setup: &Setup) -> Result<(), RegisterError> {
     let runtime = runtime()?;
     let outcome = runtime.block_on(async {
         let mut client = Client::new(setup.connection_config());
+        let create = Operation::Create(setup.owner.value_of(&View::default()));
         let started = Instant::now();
         loop {
-            let problem = match client.execute(&setup.key, &Operation::Create).await {
+            let problem = match client.execute(&setup.key, &create).await {
                 Ok(Reply::Written) => return Ok(()),
-                Ok(Reply::Value(value)) if is_new(value.as_deref()) => return Ok(()),
-                Ok(Reply::Value(_)) => {
-                    return Err(RegisterError::Exists { key: setup.key.clone() });
-                }
+                Ok(Reply::Value(value)) => return check_new(setup, &value.unwrap_or_default()),
                 Err(problem) => problem,
             };
             if started.elapsed() > CREATE_TIMEOUT {
@@ -128,7 +132,7 @@ pub fn create_group_keys(setup: &Setup, groups: u8) -> Result<(), RegisterError>
     Ok(())
 }
 
-/// Checks once on each endpoint whether the key exists. Blocks until every request has completed or failed.
+/// Checks once on each endpoint whether the key exists and could be written. Blocks until every request has completed or failed.
 ///
 /// # Errors
 /// Fails if the async runtime cannot be created.
@@ -138,12 +142,18 @@ pub fn probe(setup: &Setup) -> Result<Vec<ProbeResult>, RegisterError> {
         let mut client = Client::new(setup.connection_config());
         let mut responses = Vec::new();
         for endpoint in &setup.endpoints {
-            let response = client.execute(&setup.key, &Operation::Read).await;
+            let response = client.execute(&setup.key, &Operation::TestWrite).await;
             if response.is_ok() {
                 client.next_endpoint();
             }
-            let exists = response.map(|response| matches!(response, Reply::Value(Some(_))));
-            let exists = exists.map_err(|problem| problem.to_string());
+            let exists = match response {
+                Ok(Reply::Value(Some(value))) => match setup.owner.other_in(&value) {
+                    Some(other) => Err(KeyError::OtherCluster(other).to_string()),
+                    None => Ok(true),
+                },
+                Ok(_) => Ok(false),
+                Err(problem) => Err(problem.to_string()),
+            };
             responses.push(ProbeResult { endpoint: endpoint.clone(), exists });
         }
         responses
@@ -152,9 +162,14 @@ pub fn probe(setup: &Setup) -> Result<Vec<ProbeResult>, RegisterError> {
     Ok(responses)
 }
 
-/// Returns whether the key still has its initial value, whichever node created it.
-fn is_new(value: Option<&[u8]>) -> bool {
-    value.is_some_and(|value| value == View::default().to_json().as_bytes())
+/// Checks that an existing key still has its initial value, whichever of the cluster's nodes created it.
+fn check_new(setup: &Setup, value: &[u8]) -> Result<(), RegisterError> {
+    let key = setup.key.clone();
+    if let Some(other) = setup.owner.other_in(value) {
+        return Err(RegisterError::Unusable { key, problem: KeyError::OtherCluster(other) });
+    }
+    let is_new = View::from_json(value).is_ok_and(|view| view == View::default());
+    if is_new { Ok(()) } else { Err(RegisterError::Exists { key }) }
 }
 
 impl Setup {
@@ -205,6 +220,9 @@ struct Driver {
     status: watch::Sender<Status>,
     consecutive_failures: usize,
     endpoints: usize,
+    next_write_test: Instant,
+    /// Why etcd has refused the last test of a write.
+    write_refusal: Option<String>,
     /// The most recently logged problem, while it persists.
     reported: Option<String>,
 }
@@ -223,13 +241,15 @@ impl Driver {
             failures: 0,
         };
         Driver {
-            proposer: Proposer::default(),
+            proposer: Proposer::new(setup.owner.clone()),
             client,
             key: setup.key.clone(),
             channels,
             status: watch::Sender::new(status),
             consecutive_failures: 0,
             endpoints: setup.endpoints.len(),
+            next_write_test: Instant::now(),
+            write_refusal: None,
             // This ensures that the first response is logged.
             reported: Some(UNREACHABLE.into()),
         }
@@ -283,7 +303,9 @@ impl Driver {
                 publish(&self.channels.views, self.proposer.view());
                 status.last_response = Some(Instant::now());
                 status.view.clone_from(self.proposer.view());
-                status.problem = self.proposer.error().map(ToString::to_string);
+                self.test_writes(operation).await;
+                let error = self.proposer.error().map(ToString::to_string);
+                status.problem = error.or_else(|| self.write_refusal.clone());
             }
             Err(problem) => {
                 self.consecutive_failures += 1;
@@ -299,6 +321,29 @@ impl Driver {
         self.status.send_replace(status);
         if self.all_endpoints_failed() {
             sleep(RETRY_DELAY).await;
+        }
+    }
+
+    /// Finds out whether etcd would accept a change. It still serves reads if it is full, or if the user may only read.
+    async fn test_writes(&mut self, answered: &Operation) {
+        if *answered != Operation::Read {
+            self.write_refusal = None;
+            return;
+        }
+        if self.proposer.is_pending() || Instant::now() < self.next_write_test {
+            return;
+        }
+
+        self.next_write_test = Instant::now() + TEST_WRITES;
+        match self.client.execute(&self.key, &Operation::TestWrite).await {
+            Ok(_) => self.write_refusal = None,
+            Err(ClientError::Refused { reason, .. }) => {
+                self.write_refusal = Some(format!(
+                    "etcd refuses writes: {reason}; check `etcdctl alarm list` and the user's permissions"
+                ));
+            }
+            // The reads show whether etcd is reachable.
+            Err(_) => {}
         }
     }
 

@@ -29,10 +29,11 @@ impl Etcd {
     fn serve(&mut self, operation: &Operation) -> Reply {
         match operation {
             Operation::Swap { expected, next } if *expected == self.value => {
+                let view = View::from_json(next).unwrap();
                 let last = self.history.last_key_value().map(|(epoch, _)| epoch.next());
-                assert_eq!(last, Some(next.epoch), "an epoch was skipped or repeated");
-                self.history.insert(next.epoch, next.clone());
-                self.value = next.to_json().into_bytes();
+                assert_eq!(last, Some(view.epoch), "an epoch was skipped or repeated");
+                self.history.insert(view.epoch, view);
+                self.value.clone_from(next);
                 Reply::Written
             }
             _ => Reply::Value(Some(self.value.clone())),
@@ -58,7 +59,7 @@ impl Node {
         let id = NodeId { name, incarnation: Incarnation(incarnation) };
         Node {
             id,
-            proposer: Proposer::default(),
+            proposer: Proposer::new(Default::default()),
             register,
             channels,
             proposed: None,

@@ -73,7 +73,6 @@ impl Agent {
 
         loop {
             let now = Instant::now();
-            let now_us = (now - self.started).as_micros() as u64;
             if now >= self.next_period {
                 self.next_period = now + PERIOD;
                 self.reported = None;
@@ -82,6 +81,9 @@ impl Agent {
                 self.add_routes()?;
             }
 
+            // Listing the interfaces can block for seconds, and a lease must start when its request is read.
+            let now = Instant::now();
+            let now_us = (now - self.started).as_micros() as u64;
             let mut requests = [0; 1024 * Request::LEN];
             let request =
                 match self.node.read(&mut requests).map(|len| requests[..len].last_chunk()) {

@@ -187,7 +187,8 @@ impl<S: Site> VipClaim<S> {
         let vip = message.sender;
         self.lease.note_successor();
         // This reveals a primary whose heartbeats do not arrive.
-        self.saw_announcement |= !message.is_unicast && message.target.is_none_or(|it| it == vip);
+        let is_announcement = !message.is_unicast && message.target.is_none_or(|it| it == vip);
+        self.saw_announcement |= is_announcement && !self.site.is_own(message);
 
         let is_unexpected = self.request.probes_vips || self.is_sole_holder(now_us);
         if !is_unexpected || self.site.is_own(message) {

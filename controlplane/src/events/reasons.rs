@@ -54,6 +54,8 @@ pub enum SpareReason {
     Superseded,
     /// The node was one of two primaries in the same epoch and had the lower rank.
     LostTie,
+    /// The node was a primary that could not confirm its role, and another node announced the VIPs.
+    Rival,
     /// The node was a backup whose state diverged from the primary's.
     Diverged,
     /// The node was a backup and could not apply part of the log.
@@ -82,6 +84,9 @@ impl SpareReason {
             SpareReason::Removed => "removed from the in-sync set by the primary",
             SpareReason::Superseded => "superseded by a newer primary",
             SpareReason::LostTie => "stepped down in favor of a higher-ranked primary",
+            SpareReason::Rival => {
+                "another node announces the VIPs, but its heartbeats do not arrive; check the firewalls between the nodes"
+            }
             SpareReason::Diverged => "the local state diverged from the primary's",
             SpareReason::LogRejected => "part of the log could not be applied",
             SpareReason::Promoted => {

@@ -51,11 +51,31 @@ impl Joins {
     }
 
     /// Admits a peer that can follow the log, if there is one. Called on an idle primary.
-    pub fn consider_admission(&self, facts: &Facts<'_>, serving: Serving) -> Option<Decision> {
+    pub fn consider_admission(&mut self, facts: &Facts<'_>, serving: Serving) -> Option<Decision> {
+        // A drain precedes every planned stop, so the operator has probably dealt with the cause of the failures.
+        for (index, _) in facts.peers.reachable(facts.now_us).filter(|(_, beat)| beat.drained) {
+            self.retries[index.as_usize()] = Backoff::default();
+        }
+
         let is_due = |index: &PeerIndex| self.retries[index.as_usize()].is_due(facts.now_us);
         let mut peers = facts.placement.preferred().filter(is_due);
         let partner = peers.find_map(|index| facts.candidate(index, serving.backups))?;
         Some(Decision::Propose(serving.backups, Intent::Admit(partner)))
+    }
+
+    /// Explains why this primary does not admit a running peer yet, if earlier failures are the cause.
+    pub fn describe_delay(&self, context: &Context<'_>) -> Option<String> {
+        let backups = context.phase.serving()?.backups;
+        context.peers.reachable(context.now_us).find_map(|(index, _)| {
+            let left_s = self.retries[index.as_usize()].left_us(context.now_us).div_ceil(1_000_000);
+            let name = context.peers[index].name;
+            (left_s > 0 && backups.get(index).is_none()).then(|| {
+                format!(
+                    "{name} did not stay in sync, so the next attempt to add it is in {left_s} s; \
+                     restart {name} to try at once"
+                )
+            })
+        })
     }
 
     /// Advances the state transfer to `partner`. Called on the primary.

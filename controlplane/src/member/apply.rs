@@ -55,10 +55,7 @@ impl<R: Register> Member<R> {
                 self.wake().expedite_heartbeat(now_us);
             }
             Decision::StartFresh => {
-                // A reachable peer's copy of the view would supersede a new view with a lower epoch.
-                if self.peers.all_are_silent(now_us) {
-                    self.proposer.register.reset();
-                }
+                self.proposer.reset_if_alone(now_us, &self.peers);
                 self.peers.clear_refusals();
                 self.enter(now_us, Phase::Starting);
             }
@@ -83,17 +80,20 @@ impl<R: Register> Member<R> {
                     return Some(Decision::BecomeSpare(SpareReason::LostTie));
                 }
             }
-            Decision::Overruled => {
+            Decision::Overruled(reason) => {
                 self.proposer.disown();
-                return Some(Decision::BecomeSpare(SpareReason::Superseded));
+                self.proposer.reset_if_alone(now_us, &self.peers);
+                return Some(Decision::BecomeSpare(reason));
             }
             Decision::RequestPromotion => {
                 self.proposer.cancel();
                 return Some(Decision::BecomeSpare(SpareReason::Promoted));
             }
             Decision::ServePromoted => {
+                self.proposer.cancel();
                 self.enter(now_us, Phase::alone());
                 self.role.promotion = Some(Promotion::Serving(self.view().next(self.me, &[])));
+                self.events.push(now_us, Event::Promoted);
             }
             Decision::Announce => self.peers.expedite_heartbeat(now_us),
             Decision::ReportMismatches => self.peers.report_mismatches(now_us, &mut self.events),

@@ -32,8 +32,8 @@ pub(super) enum Decision {
     AbandonForming(Removal),
     /// Adopt the peer's view, which has the same epoch, and stop serving.
     YieldTo(PeerIndex),
-    /// Drop the state and any proposal, because of a promotion.
-    Overruled,
+    /// Drop the state and any proposal, although the register has not named another primary.
+    Overruled(SpareReason),
     RequestPromotion,
     ServePromoted,
     /// Send a heartbeat at once.

@@ -51,6 +51,7 @@ impl<R: Register> Member<R> {
             role,
             silent: self.tenure.silence.is_some(),
             keeps_forwarding: self.tenure.silence.is_some_and(|silence| silence.keeps_forwarding),
+            stops_writers: self.tenure.lease.stops_writers,
             logs,
             quiesce: if quiesce { rules.switchovers.attempts } else { 0 },
             forward_to: rules.switchovers.forward_to(&facts),

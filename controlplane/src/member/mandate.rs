@@ -13,6 +13,7 @@ use crate::peers::Peers;
 use crate::register::{Register, RegisterKind};
 use crate::rollout::Offer;
 
+use super::decision::Intent;
 use super::{Activity, Context, Decision, Member, Phase, Serving};
 
 /// How long a peer with a different configuration is expected to be restarting with this node's.
@@ -54,6 +55,8 @@ pub(crate) struct Standing<'a> {
     pub state: NodeState,
     /// The member is a primary with no operation in progress.
     pub is_idle: bool,
+    /// The member has given up on its peers, and serves or is about to serve without them.
+    pub is_last: bool,
     /// An operator has promoted the member, so it is the primary or about to become it.
     pub is_promoted: bool,
     /// The member became a spare by a switchover.
@@ -79,11 +82,8 @@ impl<R: Register> Member<R> {
         Standing {
             number: self.config.group.into(),
             state: self.role.phase.state(),
-            is_idle: self.proposer.pending().is_none()
-                && matches!(
-                    self.role.phase,
-                    Phase::Primary(Serving { activity: Activity::Idle, .. })
-                ),
+            is_idle: self.is_idle(),
+            is_last: self.rules.startup.is_last || self.role.is_promoted(),
             is_promoted: self.role.is_promoted(),
             has_handed_over: matches!(self.role.phase, Phase::Spare(SpareReason::HandedOver)),
             unconfirmed_since_us: self
@@ -99,6 +99,16 @@ impl<R: Register> Member<R> {
             faults: self.health.faults(),
             peers: &self.peers,
         }
+    }
+
+    /// Without a majority, the confirmation of a lone primary stays pending for good, and its outcome changes nothing.
+    fn is_idle(&self) -> bool {
+        let Phase::Primary(Serving { backups, activity: Activity::Idle }) = self.role.phase else {
+            return false;
+        };
+        self.proposer.pending().is_none_or(|change| {
+            backups.is_empty() && matches!(change.intent, Intent::Renew | Intent::ConfirmPromotion)
+        })
     }
 
     /// `manifests` are those of the offer in the mandate.

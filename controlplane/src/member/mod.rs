@@ -27,7 +27,7 @@
 //! |---|---|---|
 //! | context | `context.rs`, `phase.rs`, `mandate.rs`, `proposer.rs` | the phase, the peers, the view and the pending change |
 //! | health | `health.rs`, `lan.rs`, `isolation.rs`, `loss.rs` | whether this node is able to serve |
-//! | tenure | `tenure.rs`, `holders.rs`, `lease.rs`, `quarantine.rs`, `silence.rs` | whether it may, and what it may send |
+//! | tenure | `tenure.rs`, `holders.rs`, `lease.rs`, `rival.rs`, `quarantine.rs`, `silence.rs` | whether it may, and what it may send |
 //! | rules | `rules.rs`, which selects among the others | return a [`Decision`] |
 //! | `apply.rs` | | the only code that changes the phase or proposes a view |
 //!
@@ -62,6 +62,7 @@ mod protection;
 mod quarantine;
 #[cfg(test)]
 mod quorum_tests;
+mod rival;
 mod routing;
 mod rules;
 mod silence;
@@ -81,8 +82,8 @@ use contract::{Directive, Incarnation, MAX_PEERS, Path, PeerIndex, ProbeCounts, 
 
 use crate::config::{ConfigError, MemberConfig};
 use crate::events::{Event, EventQueue};
-use crate::fitness::PathResults;
 use crate::fitness::clients::Sample;
+use crate::fitness::{Assessor, PathResults};
 use crate::identity::{Identity, NodeId, NodeName};
 use crate::message::MessageError;
 use crate::peers::Peers;
@@ -380,10 +381,10 @@ impl<R: Register> Member<R> {
         self.tenure.holders.listens_since_us = if is_negotiating { u64::MAX } else { now_us };
     }
 
-    /// Records whether the NICs of all further networks have a carrier.
-    pub fn note_network_carrier(&mut self, has_carrier: bool) {
-        self.health.fitness.lacks_network_carrier = !has_carrier;
+    /// Returns the inputs of the fitness tests, for a change that the next poll must act on.
+    pub fn fitness_mut(&mut self) -> &mut Assessor {
         self.dirty = true;
+        &mut self.health.fitness
     }
 
     pub fn note_paths(&mut self, results: PathResults) {

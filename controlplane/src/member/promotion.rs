@@ -2,12 +2,13 @@
 //!
 //! The node cannot know whether a peer has continued without it. It therefore becomes a spare first, and keeps only what
 //! any [survivor](super::spare) keeps. It then serves ahead of the register, whose voters stay unchanged, and proposes
-//! itself until a majority returns. If the operator was wrong, it yields to the primary that the register names.
+//! itself until a majority returns. If the operator was wrong, it yields to the primary that the register names, or to
+//! a [rival](super::rival).
 //!
 //! The register does not know of a promotion, so two nodes can serve at once if either was only paused. That endangers
 //! only forwarded connections, because the promoted node has dropped the relayed ones.
 
-use crate::events::{Event, EventQueue, SpareReason};
+use crate::events::SpareReason;
 use crate::message::Heartbeat;
 use crate::node_state::NodeState;
 use crate::register::View;
@@ -43,7 +44,7 @@ impl Facts<'_> {
         let is_primary = matches!(self.phase, Phase::Primary(_));
         let is_stuck = self.tenure.is_stuck(self);
         if is_primary && self.tenure.silence.is_none() && !is_stuck {
-            return Ok(None);
+            return self.promotion_while_serving();
         }
         self.check_promotion()?;
 
@@ -52,6 +53,17 @@ impl Facts<'_> {
             return Err(RoleCommandError::Busy);
         }
         Ok(Some(Decision::RequestPromotion))
+    }
+
+    /// A primary that serves has missed nothing, so it keeps all connections. The promotion lets it continue without
+    /// renewals, and lets peers with empty disks create a register.
+    fn promotion_while_serving(&self) -> Result<Option<Decision>, RoleCommandError> {
+        let is_alone = self.phase.serving().is_some_and(|serving| serving.logs().next().is_none());
+        if !is_alone || self.quorum.has_majority || self.role.is_promoted() {
+            return Ok(None);
+        }
+        self.check_promotion()?;
+        Ok(Some(Decision::ServePromoted))
     }
 
     fn check_promotion(&self) -> Result<(), RoleCommandError> {
@@ -71,19 +83,14 @@ impl Facts<'_> {
             return Err(RoleCommandError::PeerRunning { peer: self.peers[index].name });
         }
 
-        let announced_us = self.report.served_elsewhere_us.max(self.report.conflict_us);
-        match announced_us {
+        match self.announced_us() {
             Some(at_us) if self.now_us < at_us + LISTEN_US => Err(RoleCommandError::VipInUse),
             _ => Ok(()),
         }
     }
 
     /// Replaces all other decisions during a promotion.
-    pub fn poll_promotion(
-        &self,
-        probe: &mut VipProbe,
-        events: &mut EventQueue,
-    ) -> Option<Decision> {
+    pub fn poll_promotion(&self, probe: &mut VipProbe) -> Option<Decision> {
         if let Some(assumed) = self.role.assumed_view() {
             // The operator's declaration does not cover a view that this node did not know.
             let is_unchanged = self.view.epoch < assumed.epoch;
@@ -93,12 +100,7 @@ impl Facts<'_> {
         if self.check_promotion().is_err() {
             return Some(Decision::BecomeSpare(SpareReason::PeerServing));
         }
-        if !probe.may_cold_start(self) {
-            return None;
-        }
-
-        events.push(self.now_us, Event::Promoted);
-        Some(Decision::ServePromoted)
+        probe.may_cold_start(self).then_some(Decision::ServePromoted)
     }
 
     /// Returns whether this node must drop its state because of its own promotion, or that of a peer.

@@ -162,6 +162,14 @@ impl<R: Register> Proposer<R> {
         self.pending.take_if(|change| change.fence_cleared);
     }
 
+    /// Clears a pair's copy of the view, so that a primary beyond a partition wins. The copy of a reachable peer would
+    /// supersede the next view, so nothing changes then.
+    pub fn reset_if_alone(&mut self, now_us: u64, peers: &Peers) {
+        if peers.all_are_silent(now_us) {
+            self.register.reset();
+        }
+    }
+
     /// Returns when to poll the register again, so that a missing response gets logged.
     pub fn deadline_us(&self, now_us: u64) -> u64 {
         // A change can stay pending for days, during which the heartbeats' rate is enough.
@@ -192,14 +200,8 @@ impl<R: Register> Proposer<R> {
 
 /// Returns this node's priority for fencing its peer, which may be about to fence this node too.
 fn fence_priority(peers: &Peers) -> FencePriority {
-    let Some((index, peer)) = peers.indices().next().map(|index| (index, &peers[index])) else {
-        return FencePriority { first: true, incarnation: None };
-    };
-    let first = match peer.heartbeat() {
-        Some(beat) => peers.outranks(index, beat),
-        None => peers.identity().name < peer.name,
-    };
-    FencePriority { first, incarnation: peer.id().map(|id| id.incarnation) }
+    let peer = peers.iter().find_map(|peer| peer.id());
+    FencePriority { first: peers.outranks_first_peer(), incarnation: peer.map(|id| id.incarnation) }
 }
 
 impl Context<'_> {

@@ -8,6 +8,7 @@ mod many;
 mod outages;
 mod placement;
 mod recovery;
+mod splits;
 mod successor;
 mod uplink;
 

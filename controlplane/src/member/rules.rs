@@ -43,7 +43,10 @@ impl Rules {
         let (view, me) = (facts.view, facts.me);
         let is_named_primary = view.primary == Some(me);
         match *facts.phase {
-            _ if facts.is_overruled() => Some(Decision::Overruled),
+            _ if facts.is_overruled() => Some(Decision::Overruled(SpareReason::Superseded)),
+            Phase::Primary(_) if facts.must_yield() => {
+                Some(Decision::Overruled(SpareReason::Rival))
+            }
             _ if facts.role.is_promoted() => None,
             // The register already holds the view that applies once this node has quiesced.
             Phase::Primary(Serving { activity: Activity::SwitchingOver(switchover), .. })
@@ -90,16 +93,18 @@ impl Rules {
 
     /// Makes the decision that is specific to the current phase.
     pub fn decide(&mut self, facts: &Facts<'_>, events: &mut EventQueue) -> Option<Decision> {
+        let is_vacant = matches!(facts.phase, Phase::Spare(_)) && facts.is_service_vacant();
+        self.startup.is_last =
+            is_vacant && (facts.report.remembers || facts.peers.all_are_silent(facts.now_us));
+
         match *facts.phase {
-            _ if facts.role.is_promoted() => facts.poll_promotion(&mut self.startup.probe, events),
+            _ if facts.role.is_promoted() => facts.poll_promotion(&mut self.startup.probe),
             Phase::Starting => self.startup.poll(facts, events),
             Phase::Forming(partners) => facts.poll_forming(partners, events),
             Phase::Primary(serving) => self.poll_primary(facts, serving, events),
             Phase::Backup(primary) => self.takeover.poll(facts, primary, events),
             Phase::Joining(primary) => facts.poll_join(primary, events),
-            Phase::Spare(_) if facts.is_service_vacant() => {
-                facts.fill_vacancy(&mut self.startup.probe, events)
-            }
+            Phase::Spare(_) if is_vacant => facts.fill_vacancy(&mut self.startup.probe, events),
             Phase::Spare(_) => {
                 self.startup.log_wait(facts, events);
                 let report = || (!facts.expects_to_align()).then_some(Decision::ReportMismatches);
@@ -199,6 +204,10 @@ impl Rules {
         let (now_us, epoch) = (facts.now_us, facts.view.epoch);
         match intent {
             Intent::StartAlone { unpaired_peer } => {
+                let is_drained = |name| {
+                    facts.peers.index_of(name).is_some_and(|index| facts.peers[index].is_drained())
+                };
+                let unpaired_peer = unpaired_peer.filter(|name| !is_drained(*name));
                 events.push(now_us, Event::LoneStart { epoch, unpaired_peer });
                 Some(Decision::Enter(Phase::alone()))
             }

@@ -21,6 +21,7 @@ pub(super) const BLOCKED_US: u64 = 1_000_000;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Silence {
     cause: Cause,
+    pub since_us: u64,
     /// The last time at which this node's LAN had not failed.
     connected_us: u64,
     /// Until then, a successor may have gone unnoticed.
@@ -42,7 +43,7 @@ enum Cause {
 impl Silence {
     /// Watches for a successor. It would reuse source ports, so this node's table stays outdated even if it fails again.
     fn listen(&mut self, context: &Context<'_>, has_lost_lan: bool) {
-        let Context { now_us, report, .. } = *context;
+        let now_us = context.now_us;
         let (gap_us, gap_end_us) = if has_lost_lan {
             (now_us.saturating_sub(self.connected_us), now_us)
         } else {
@@ -50,9 +51,9 @@ impl Silence {
             (context.peers.last_stall_us(), context.peers.stall_end_us())
         };
 
-        let announced_us = report.served_elsewhere_us.max(report.conflict_us);
-        let has_seen_one =
-            announced_us.is_some_and(|at_us| now_us <= at_us + context.config.detection_ceiling_us);
+        let has_seen_one = context
+            .announced_us()
+            .is_some_and(|at_us| now_us <= at_us + context.config.detection_ceiling_us);
         let may_have_missed_one = gap_end_us == now_us && gap_us > LISTEN_US;
 
         let until_us =
@@ -107,6 +108,7 @@ impl Facts<'_> {
             Some(previous) => Silence { cause, ..previous },
             None => Silence {
                 cause,
+                since_us: now_us,
                 connected_us: now_us,
                 listens_until_us: 0,
                 keeps_forwarding: false,

@@ -43,15 +43,9 @@ impl Facts<'_> {
             return None;
         }
 
-        // The rules of a cold start choose between different configurations and registers.
-        let is_undisputed = !self.mandate.defers_start
-            && !self.awaits_other_register()
-            && self
-                .peers
-                .reachable(self.now_us)
-                .all(|(_, beat)| beat.is_blocked() || self.peers.differences(beat).is_empty());
-        if self.report.remembers && is_undisputed {
-            return self.start_as_survivor(probe);
+        // A peer with another configuration aligns itself afterward, but only a cold start can choose between registers.
+        if self.report.remembers && !self.awaits_other_register() {
+            return self.start_as_survivor(probe).filter(|_| !self.mandate.defers_start);
         }
 
         events.push(self.now_us, Event::FreshStart { epoch: self.view.epoch });

@@ -5,7 +5,7 @@ use std::cmp::Ordering;
 use contract::PeerIndex;
 
 use crate::events::{Event, EventQueue, Removal, SpareReason};
-use crate::fitness::Test;
+use crate::fitness::{Impairment, Test};
 use crate::identity::NodeId;
 use crate::message::Heartbeat;
 use crate::node_state::NodeState;
@@ -16,12 +16,14 @@ use super::new_register::has_left_the_pair;
 use super::vip_probe::VipProbe;
 use super::{Activity, Facts, Partner, Partners, Phase, Serving};
 
-/// How long a node waits after the holder timeout, so that a peer that remembers connections starts first.
+/// How long a node waits for peers that cannot pair with it, so that one that remembers connections starts first.
 const SURVIVOR_LEAD_US: u64 = 1_000_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Startup {
     pub probe: VipProbe,
+    /// Whether this spare has found that no other node holds the connections, and starts before any of them.
+    pub is_last: bool,
     /// When this node first saw a peer that it cannot pair with.
     unpaired_since_us: Option<u64>,
     /// The incarnation that this node last logged as waiting for.
@@ -93,7 +95,8 @@ impl Startup {
         // A peer that appears late, for example over a lossy path, does not start the wait over.
         let is_overdue = now_us > facts.role.since_us + lone_start_us
             && peers.reachable(now_us).all(|(_, beat)| peers.differences(beat).is_empty());
-        let wait_us = match facts.tenure.holders.has_given_up() || is_overdue {
+        let is_only_candidate = peers.reachable(now_us).all(|(index, _)| facts.cannot_serve(index));
+        let wait_us = match facts.tenure.holders.has_given_up() || is_overdue || is_only_candidate {
             true => SURVIVOR_LEAD_US.min(lone_start_us),
             false => lone_start_us,
         };
@@ -175,6 +178,12 @@ impl Facts<'_> {
                 .collect(),
             first,
         )
+    }
+
+    /// Returns whether a running peer is of no more use than a dead one.
+    fn cannot_serve(&self, index: PeerIndex) -> bool {
+        let peer = &self.peers[index];
+        peer.is_drained() || peer.is_blocked() || peer.faults().impairment() == Impairment::Total
     }
 
     /// Returns whether this node has precedence over a peer with which it cannot form a pair.

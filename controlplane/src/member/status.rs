@@ -2,7 +2,7 @@
 
 use contract::{Directive, GateMode, Role};
 
-use crate::events::awaits_holder;
+use crate::events::{Event, awaits_holder};
 use crate::fields::FileState;
 use crate::identity::NodeId;
 use crate::message::{Heartbeat, MessageError};
@@ -46,7 +46,7 @@ impl<R: Register> Member<R> {
             incarnation: self.me.incarnation.to_string(),
             state,
             since_us: self.role.since_us,
-            reason: facts.reason(),
+            reason: facts.reason().or_else(|| self.rules.joins.describe_delay(&facts)),
             refused: matches!(facts.phase, Phase::Spare(crate::events::SpareReason::Refused)),
             awaits_upgrade: matches!(facts.phase, Phase::Spare(_)) && facts.awaits_upgrade(),
             gate,
@@ -129,6 +129,10 @@ impl Facts<'_> {
             return Some(
                 "promoted by an operator; peers can join once the register is available".into(),
             );
+        }
+
+        if self.tenure.lease.stops_writers {
+            return Some(Event::WritersStopped.to_string());
         }
 
         if let Some(node) = self.tenure.holders.unlisted(self) {

@@ -4,8 +4,9 @@ use crate::events::EventQueue;
 
 use super::health::Health;
 use super::holders::Holders;
-use super::lease::Lease;
+use super::lease::{Evidence, Lease};
 use super::quarantine::Quarantine;
+use super::rival::Rival;
 use super::silence::{BLOCKED_US, Silence};
 use super::{Activity, Context, Facts, Partner, Phase, Serving};
 
@@ -13,6 +14,7 @@ use super::{Activity, Context, Facts, Partner, Phase, Serving};
 pub(super) struct Tenure {
     pub holders: Holders,
     pub lease: Lease,
+    pub rival: Rival,
     pub quarantine: Quarantine,
     /// Whether the gate waits for a partner that no longer confirms the log.
     pub is_gate_stuck: bool,
@@ -25,6 +27,7 @@ impl Tenure {
         Tenure {
             holders: Holders::new(now_us),
             lease: Lease::default(),
+            rival: Rival::default(),
             quarantine: Quarantine::default(),
             is_gate_stuck: false,
             silence: None,
@@ -51,16 +54,19 @@ impl Tenure {
             is_out_of_sync && !health.isolation.is_cut_off() && !context.mandate.drained;
         self.holders.update(context, is_candidate, events);
 
-        // The operator's declaration replaces the lease.
-        if context.role.is_promoted() {
-            self.lease.note_won(context.now_us);
-        }
+        self.rival.update(context, self.lease.confirmed_us(context));
+
         let is_absent = health.isolation.is_conclusive(context)
             || health.lan.is_cut_off(context)
             || self.waiting_since_us(context).is_some()
             || health.yields_to_spare(context);
-        let timeout_us = self.holders.shortest_timeout_us(context);
-        self.lease.update(context, timeout_us, gap_us, is_absent, events);
+        let evidence = Evidence {
+            timeout_us: self.holders.shortest_timeout_us(context),
+            gap_us,
+            is_absent,
+            has_rival: self.rival.is_seen(),
+        };
+        self.lease.update(context, evidence, events);
     }
 
     /// Returns whether clients have waited too long for this node's role change.
@@ -129,7 +135,7 @@ impl Facts<'_> {
         // A node that cannot serve lets a peer replace it. If it is merely in doubt, it must not stay suspended.
         let yields = self.health.yields_to_spare(self)
             || isolation.is_conclusive(self)
-            || isolation.has_failed() && !lease.is_suspended;
+            || isolation.has_failed() && !lease.is_suspended && !lease.stops_writers;
         is_settled && !yields && lease.is_renewal_due(self)
     }
 }

@@ -235,6 +235,14 @@ impl Peers {
         (self.config.priority, self[index].name) > (beat.priority, self.identity.name)
     }
 
+    /// Like [`Self::outranks`] for the other node of a pair. If it has never been seen, only the names count.
+    pub fn outranks_first_peer(&self) -> bool {
+        self.indices().next().is_none_or(|index| match self[index].heartbeat() {
+            Some(beat) => self.outranks(index, beat),
+            None => self.identity.name < self[index].name,
+        })
+    }
+
     /// Returns whether this node can pass its configuration to a peer.
     pub fn has_source(&self) -> bool {
         self.identity.source.is_some()

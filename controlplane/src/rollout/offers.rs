@@ -88,7 +88,8 @@ pub(super) struct Entry {
     pub is_retry: bool,
     /// Whether nodes out of service must have the offer too.
     waits_for_all: bool,
-    /// The peers that were in service without this offer. A restart or a failure is not their consent to it.
+    /// The peers that were in service without this offer. A restart or a failure is not their consent to it,
+    /// unless this node is the last one, which serves with the newest file that it has loaded.
     awaited: [bool; MAX_PEERS],
     since_us: u64,
     /// The groups that have adopted this offer or a later one. Their workers have then dropped its settings.
@@ -200,7 +201,8 @@ impl Offers {
     pub fn note_awaited(&mut self, now_us: u64, first: &Standing<'_>) {
         let Some(file) = self.entries.iter_mut().rfind(|entry| !entry.is_from_peer) else { return };
         let mut awaited = [false; MAX_PEERS];
-        if !file.waits_for_all && file.offer.digests() != first.peers.identity().digests() {
+        let is_pending = file.offer.digests() != first.peers.identity().digests();
+        if is_pending && !file.waits_for_all && !first.is_last {
             let lacking =
                 file.needed(now_us, first).filter(|index| !file.is_held_by(first.peers, *index));
             lacking.for_each(|index| awaited[index.as_usize()] = true);

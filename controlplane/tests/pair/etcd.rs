@@ -77,7 +77,7 @@ impl Etcd {
         self.incarnations += 1;
         self.clients[index] = Some(Client {
             incarnation: self.incarnations,
-            proposer: Proposer::default(),
+            proposer: Proposer::new(Default::default()),
             channels,
             outstanding: None,
             next_poll_us: 0,
@@ -163,9 +163,10 @@ impl Etcd {
     fn serve(&mut self, request: &Operation) -> Reply {
         match request {
             Operation::Swap { expected: held, next } if *held == self.value => {
-                let before = self.decided.insert(next.epoch, next.clone());
-                assert!(before.is_none(), "two views were decided for epoch {}", next.epoch);
-                self.value = next.to_json().into_bytes();
+                let view = View::from_json(next).unwrap();
+                let before = self.decided.insert(view.epoch, view.clone());
+                assert!(before.is_none(), "two views were decided for epoch {}", view.epoch);
+                self.value.clone_from(next);
                 Reply::Written
             }
             _ => Reply::Value(Some(self.value.clone())),

@@ -12,7 +12,7 @@ impl World {
     /// Checks a frame that a node sends for reuse of a nonce.
     pub(super) fn check_ciphertext(&mut self, group: usize, frame: &[u8]) -> CheckResult {
         let ports = &self.plan.machines[0].tls.ports;
-        // A pair without a fence can have two primaries, which `tls_without_fence` accepts. After a total loss, a
+        // A pair without a fence can have two primaries, which `allow_split_brain` accepts. After a total loss, a
         // client's SYN cookie can start a new session with other keys at the same sequence numbers.
         let may_differ = self.plan.register == Register::Pair || self.plan.is_stateless();
         if ports.is_empty() || may_differ && self.is_lost(group) {

@@ -41,7 +41,7 @@ fn validate_disk(directory: &Path, kind: u32, report: &mut Report) {
 pub fn etcd(config: &NodeConfig, report: &mut Report) {
     let Register::Etcd(etcd) = &config.register else { return };
     for group in 0..config.cluster.groups {
-        let setup = etcd.setup().for_group(group);
+        let setup = etcd.setup(config).for_group(group);
         let mut responses = match thread::probe(&setup) {
             Ok(responses) => responses,
             Err(problem) => return report.note(REGISTER, format!("cannot query etcd: {problem}")),

@@ -19,7 +19,7 @@ use std::{
 };
 
 use admin::{AdminClient, AdminError, Status};
-use controlplane::{MemberStatus, Outcome};
+use controlplane::{MemberStatus, NodeState, Outcome};
 
 use crate::{
     cli::StatusArgs,
@@ -73,6 +73,9 @@ fn check(member: MemberStatus) -> Option<String> {
         }
         Some(reason) if member.peers.len() > 1 || member.in_sync.len() > 2 => {
             format!("this node is not in sync: {reason}")
+        }
+        Some(reason) if member.state == NodeState::Primary => {
+            format!("no backup is in sync: {reason}")
         }
         _ => "no backup is in sync".into(),
     });

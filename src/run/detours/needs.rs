@@ -18,7 +18,7 @@ pub fn of_cluster(cluster: &Cluster, names: &Names) -> BTreeSet<Detour> {
     }
 
     for service in &cluster.services {
-        let pools = config::pools_of(service).into_iter();
+        let pools = service.pools();
         let pools = pools.filter_map(|pool| cluster.pools.get(usize::from(pool)));
         for backend in pools.filter(|pool| pool.is_transparent).flat_map(|pool| &pool.backends) {
             let ports = match backend.endpoint.port {

@@ -8,7 +8,7 @@ fn node(name: &str) -> NodeId {
 }
 
 fn text(view: &View) -> Option<Vec<u8>> {
-    Some(view.to_json().into_bytes())
+    Some(Owner::default().value_of(view))
 }
 
 fn next_change(view: &View, primary: &str) -> Change {
@@ -17,7 +17,7 @@ fn next_change(view: &View, primary: &str) -> Change {
 
 /// Returns a proposer that has read `view`.
 fn proposer_at(view: &View) -> Proposer {
-    let mut proposer = Proposer::default();
+    let mut proposer = Proposer::new(Default::default());
     assert_eq!(proposer.next(), Some(Operation::Read));
     proposer.handle_reply(&Operation::Read, Reply::Value(text(view)));
     assert_eq!((proposer.next(), proposer.view()), (None, view));
@@ -30,7 +30,8 @@ fn change_is_retried_until_it_is_written() {
     let mut proposer = proposer_at(&old);
     let change = next_change(&old, "a");
     proposer.propose(change.clone());
-    let operation = Operation::Swap { expected: text(&old).unwrap(), next: change.next.clone() };
+    let operation =
+        Operation::Swap { expected: text(&old).unwrap(), next: text(&change.next).unwrap() };
     for _unanswered in 0..3 {
         assert_eq!(proposer.next(), Some(operation.clone()));
         assert_eq!(*proposer.view(), old, "the view must not change until etcd confirms the write");
@@ -65,12 +66,12 @@ fn conflict_returns_the_decided_view() {
 #[test]
 fn change_based_on_unknown_view_waits_for_a_read() {
     let old = View::default().next(node("a"), &[]);
-    let mut proposer = Proposer::default();
+    let mut proposer = Proposer::new(Default::default());
     let change = next_change(&old, "b");
     proposer.propose(change.clone());
     assert_eq!(proposer.next(), Some(Operation::Read));
     proposer.handle_reply(&Operation::Read, Reply::Value(text(&old)));
-    let swap = Operation::Swap { expected: text(&old).unwrap(), next: change.next };
+    let swap = Operation::Swap { expected: text(&old).unwrap(), next: text(&change.next).unwrap() };
     assert_eq!(proposer.next(), Some(swap));
 }
 
@@ -78,7 +79,7 @@ fn change_based_on_unknown_view_waits_for_a_read() {
 fn compares_the_bytes_that_were_read() {
     let old = View::default();
     let reformatted = old.to_json().replace(',', ", ").into_bytes();
-    let mut proposer = Proposer::default();
+    let mut proposer = Proposer::new(Default::default());
     proposer.handle_reply(&Operation::Read, Reply::Value(Some(reformatted.clone())));
     proposer.propose(next_change(&old, "a"));
     assert!(
@@ -88,7 +89,7 @@ fn compares_the_bytes_that_were_read() {
 
 #[test]
 fn missing_or_deleted_key_is_never_recreated() {
-    let mut proposer = Proposer::default();
+    let mut proposer = Proposer::new(Default::default());
     proposer.propose(next_change(&View::default(), "a"));
     proposer.handle_reply(&Operation::Read, Reply::Value(None));
     assert!(matches!(proposer.error(), Some(KeyError::Missing)));
@@ -128,7 +129,7 @@ fn older_rewritten_and_foreign_values_change_nothing() {
 fn value_older_than_the_proposal_base_is_rejected() {
     let first = View::default().next(node("a"), &[]);
     let second = first.next(node("a"), &[node("b")]);
-    let mut proposer = Proposer::default();
+    let mut proposer = Proposer::new(Default::default());
     proposer.propose(next_change(&second, "b"));
     proposer.handle_reply(&Operation::Read, Reply::Value(text(&first)));
     assert!(proposer.error().is_none(), "the read may have been sent before the proposal");
@@ -146,11 +147,25 @@ fn takeover_is_written_only_after_a_reply() {
     });
     let view = View::default().next(primary, &[backup]);
     let value = Reply::Value(Some(view.to_json().into_bytes()));
-    let mut proposer = Proposer::default();
+    let mut proposer = Proposer::new(Default::default());
     proposer.handle_reply(&Operation::Read, value.clone());
 
     proposer.propose(Change { expected: view.epoch, next: view.next(backup, &[]) });
     assert_eq!(proposer.next(), Some(Operation::Read));
     proposer.handle_reply(&Operation::Read, value);
     assert!(matches!(proposer.next(), Some(Operation::Swap { .. })));
+}
+
+#[test]
+fn view_of_another_cluster_is_neither_adopted_nor_overwritten() {
+    let other = Owner { secret: "other".into(), ..Owner::default() };
+    let theirs = View::default().next(node("a"), &[]);
+    let mut proposer = proposer_at(&View::default());
+
+    proposer.handle_reply(&Operation::Read, Reply::Value(Some(other.value_of(&theirs))));
+    assert!(matches!(proposer.error(), Some(KeyError::OtherCluster(_))));
+    assert_eq!(*proposer.view(), View::default());
+
+    proposer.propose(next_change(&View::default(), "b"));
+    assert_eq!(proposer.next(), Some(Operation::Read));
 }

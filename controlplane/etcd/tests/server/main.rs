@@ -24,6 +24,7 @@ fn setup(ports: &[u16], key: &str) -> Setup {
     Setup {
         endpoints: ports.iter().map(endpoint).collect(),
         key: key.into(),
+        owner: etcd::Owner::default(),
         login: None,
         tls: None,
         timeout: Duration::from_millis(1_000),

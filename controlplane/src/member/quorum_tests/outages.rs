@@ -18,7 +18,7 @@ fn unstarted(register: RegisterType) -> World {
     World { config, register, ..World::external(2) }
 }
 
-fn formed(register: RegisterType) -> World {
+pub(super) fn formed(register: RegisterType) -> World {
     let mut world = unstarted(register).start_all().form();
     world.run_ms(2_000);
     world.reports.iter_mut().for_each(|report| report.remembers = true);
@@ -26,7 +26,7 @@ fn formed(register: RegisterType) -> World {
 }
 
 /// Returns a pair whose backup has been removed, and cannot rejoin.
-fn out_of_sync(register: RegisterType) -> World {
+pub(super) fn out_of_sync(register: RegisterType) -> World {
     let mut world = formed(register);
     world.cut = [LINKS; 3];
     world.run_ms(200);
@@ -43,7 +43,7 @@ fn last_machine(side: usize) -> World {
     world
 }
 
-fn pause(world: &mut World, side: usize, ms: u64) {
+pub(super) fn pause(world: &mut World, side: usize, ms: u64) {
     let paused = world.members[side].take();
     world.run_ms(ms);
     world.members[side] = paused;

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use super::{ServiceSettings, SettingsBuilder};
+use super::{ServiceKind, ServiceSettings, SettingsBuilder};
 use crate::addr::{Addr, Endpoint, serde_as_text};
 use crate::settings::AtLimit;
 
@@ -80,6 +80,15 @@ impl ServiceSettings {
     #[must_use]
     pub fn has_vip(&self, vip: Addr) -> bool {
         self.vips.is_empty() || self.vips.contains(&vip)
+    }
+
+    /// Returns the indices of the pools to which the service can send clients.
+    pub fn pools(&self) -> impl Iterator<Item = u16> {
+        let default = match self.kind {
+            ServiceKind::Relay { pool } if !self.clients.routes_only => Some(pool),
+            _ => None,
+        };
+        self.clients.routes.iter().map(|route| route.pool).chain(default)
     }
 
     /// Returns the first port on which both services would listen on the same address.

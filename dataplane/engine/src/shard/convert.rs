@@ -39,7 +39,7 @@ pub enum Misfit {
         "the served files have changed while an http service has connections; reload the files first"
     )]
     Files,
-    #[error("TLS sessions are still open, and need a fence or tls_without_fence until they end")]
+    #[error("TLS sessions are still open, and need a fence or allow_split_brain until they end")]
     Tls,
 }
 

@@ -9,14 +9,38 @@ use crate::relay::{
     marks_in,
 };
 use crate::service::relay::Side;
-use crate::settings::PoolSettings;
+use crate::settings::{PoolSettings, ServiceSettings};
 use crate::time::Instant;
+use crate::wire::segment::Segment;
 
 impl Shard {
     /// Returns the settings of the pools, including the removed ones that still have connections.
     #[must_use]
     pub fn pool_settings(&self) -> &[PoolSettings] {
         &self.config.pools
+    }
+
+    /// Returns whether a segment is from a client of a pool with a single writer or a stateful standby, or belongs to a
+    /// forwarded connection of such a pool. A relay's backend never matches, so that it is not taken for dead.
+    #[must_use]
+    pub fn feeds_writer(&self, segment: &Segment<'_>) -> bool {
+        if let Some(origin) = self.forwarded_of(segment) {
+            return self.forwarded_view(origin.id).is_some_and(|view| view.has_single_writer());
+        }
+
+        let service = match self.slots.find(segment) {
+            Some(id) => {
+                let is_backend =
+                    self.slots.relay(id).is_some_and(|leg| leg.is_attached(Side::Backend));
+                self.slots.tcb(id).filter(|_| !is_backend).map(|tcb| tcb.service)
+            }
+            None => self.config.service_at(segment.flow.local),
+        };
+        let service = service.and_then(|service| self.config.services.get(usize::from(service)));
+        let pools = service.into_iter().flat_map(ServiceSettings::pools);
+        pools
+            .filter_map(|pool| self.config.pools.get(usize::from(pool)))
+            .any(|pool| pool.has_single_writer() || pool.is_stateful())
     }
 
     /// Returns the counters of each pool, in configuration order.

@@ -97,7 +97,7 @@ impl MainWorker {
             conflict_us: conflict.and_then(|conflict| conflict.last_seen_us()),
             served_elsewhere_us: conflict.and_then(|conflict| conflict.served_elsewhere_us),
             networks: probes.map(NetworkProbes::outcomes).unwrap_or_default(),
-            gateways: probes.map(NetworkProbes::gateways).unwrap_or_default(),
+            gateways: io.ports.lan.gateway_probes.outcomes(),
             checks: checks.outcomes,
             awaits_checks: checks.awaits_results,
             forwards,

@@ -64,7 +64,8 @@ impl<N: Nic> Group<N> {
         io: &mut Io<N>,
     ) {
         let buffers = self.replica.is_buffering();
-        let common_case = !buffers && self.replica.ownership.serves();
+        let common_case =
+            !buffers && self.replica.ownership.serves() && !self.replica.directive.stops_writers;
         let mode = RxMode { buffers, common_case };
         if common_case
             && self.replica.shards.slots.first().is_some_and(|slot| slot.shard.is_large())
@@ -298,7 +299,9 @@ impl<N: Nic> Group<N> {
                     replica.receive_while_inactive(now_us, hash, port, frame, io);
                 } else if !replica.may_be_ours(port) {
                     io.refuse_segment(&replica.ownership, now_us, &frame, packet);
-                } else if let Some(frame) = replica.forward_any(now_us, hash, frame, packet, io) {
+                } else if let Some(frame) = replica.unless_stopped(hash, frame, io)
+                    && let Some(frame) = replica.forward_any(now_us, hash, frame, packet, io)
+                {
                     replica.route(hash, frame, io);
                 }
             }

@@ -198,6 +198,7 @@ impl<N: Nic> Io<N> {
             probe.record_reply(from);
         }
         let lan = &mut self.ports.lan;
+        lan.gateway_probes.record_reply(from);
         if let Some(probes) = &mut lan.network_probes {
             probes.record(lan.net.locate(from), from, true);
         }

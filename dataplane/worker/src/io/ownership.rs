@@ -134,10 +134,10 @@ impl<N: Nic> Io<N> {
             || ownership.only_forwards() && sender.is_host() && !lan.net.peers.iter().any(is_sender)
     }
 
-    /// Returns whether a reply for `vip` may come from a peer that only forwards. It cannot recognize this node's
-    /// probes on a further network, so only announcements show that a peer is serving there.
+    /// Returns whether only an announcement would show that a peer serves `vip`. A peer that only forwards cannot
+    /// recognize this node's probes on a further network, and a switch may reply on behalf of this node while it serves.
     pub(super) fn is_inconclusive(&self, ownership: &Ownership, vip: Addr, mac: Mac) -> bool {
-        mac == ownership.vmac && self.ports.lan.net.locate(vip) != LAN
+        mac == ownership.vmac && (ownership.serves() || self.ports.lan.net.locate(vip) != LAN)
     }
 
     /// Handles a claim by another host on the service LAN that the VIP `address` is at `mac`.

@@ -28,7 +28,7 @@ use super::frames::segment_frame;
 use super::limit::RateLimit;
 use super::neighbors::{Lookup, MAX_WAITING, Neighbors, Waiting};
 use super::rings::{Handoff, Rings};
-use crate::networks::{Multiplexer, NetworkProbes};
+use crate::networks::{GatewayProbes, Multiplexer, NetworkProbes};
 use crate::nic::{BURST, Frame, Nic};
 use crate::query::PeersSeen;
 
@@ -42,6 +42,8 @@ pub(crate) struct Port<N: Nic> {
     multiplexer: Option<Box<Multiplexer<N>>>,
     /// Present on the main worker if the port has further networks.
     pub network_probes: Option<NetworkProbes>,
+    /// Empty except on the LAN port of an appliance's main worker.
+    pub gateway_probes: GatewayProbes,
     /// The addresses on which this node accepts traffic on this port.
     pub local: Local,
     pub net: NetworkConfig,
@@ -106,6 +108,7 @@ impl<N: Nic> Port<N> {
             nic,
             multiplexer: None,
             network_probes: None,
+            gateway_probes: GatewayProbes::default(),
             local,
             net,
             peers_seen_us: PeersSeen::default(),

@@ -6,12 +6,14 @@
 //! and the rest of the worker sees a single port. The node uses the same MAC addresses on all networks.
 
 mod ends;
+mod gateways;
 mod multiplexer;
 mod probe;
 #[cfg(test)]
 mod tests;
 
 pub(crate) use ends::{Heading, network_of};
+pub(crate) use gateways::GatewayProbes;
 pub(crate) use multiplexer::Multiplexer;
 pub(crate) use probe::NetworkProbes;
 pub use worker_config::{Attachment, LAN, MAX_NETWORKS, Network, StaticRoute, Topology};

@@ -21,7 +21,6 @@ const MAX_NEIGHBORS: usize = SEARCH_ROUNDS * TARGETS_PER_ROUND;
 #[derive(Debug)]
 pub(crate) struct NetworkProbes {
     probes: Vec<Probe>,
-    gateways: Outcomes,
 }
 
 /// The neighbors to solicit now.
@@ -65,24 +64,11 @@ impl NetworkProbes {
             });
         }
 
-        let mut gateways = Outcomes::default();
-        for (item, vip) in vips.iter().enumerate() {
-            let network = topology.locate(*vip);
-            if network != LAN {
-                gateways.add(item, topology.gateway_of(network, *vip).is_some());
-            }
-        }
-
-        let mut probes = NetworkProbes { probes, gateways };
+        let mut probes = NetworkProbes { probes };
         for gateway in topology.gateways() {
             probes.expect(topology.locate(gateway), gateway);
         }
         probes
-    }
-
-    /// Returns which VIPs have a gateway. A node without one could not serve the remote clients of its peers.
-    pub fn gateways(&self) -> Outcomes {
-        self.gateways
     }
 
     fn of(&mut self, network: usize) -> Option<&mut Probe> {

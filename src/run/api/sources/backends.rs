@@ -8,6 +8,7 @@ use std::{
 };
 
 use admin::{BackendCommand, RequestError, Unavailable, UnreachedGroup};
+use controlplane::NodeState;
 use crossbeam::channel::Receiver;
 use engine::settings::PoolSettings;
 use engine::shard::{BackendChange, BackendUpdate, Staleness};
@@ -38,9 +39,7 @@ impl Sources {
 
         let unreached = self.deliver_with_retries(&command)?;
         if unreached.len() == self.groups() {
-            let message = "cannot reach a primary that runs this release; run the command on the \
-                           primary shown by 'holdfast status'";
-            return Err(RequestError::Conflict(message.into()));
+            return Err(RequestError::Conflict(self.explain_missing_primary()?));
         }
 
         let BackendCommand { pool, backend, weight, reset, clear_stale, .. } = &command;
@@ -53,6 +52,23 @@ impl Sources {
         };
         let elsewhere = unreached.into_iter().map(with_primary).collect();
         Ok(BackendCommand { elsewhere, ..command })
+    }
+
+    /// Explains why no group has executed a command.
+    fn explain_missing_primary(&self) -> Result<String, RequestError> {
+        let members = self.members()?;
+        let own = members.iter().find(|member| member.state == NodeState::Primary);
+        Ok(match own.and_then(|member| member.silence.as_ref()) {
+            Some(silence) => format!(
+                "this node is the primary, but is {silence}; start its peer or the witness, or see \
+                 `holdfast promote --help` if both are down"
+            ),
+            None => {
+                "cannot reach a primary that runs this release; run the command on the primary \
+                     shown by `holdfast status`"
+                    .into()
+            }
+        })
     }
 
     /// Returns an operator's command with its effective weight, and with `removed` set correctly.

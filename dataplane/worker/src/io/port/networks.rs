@@ -9,12 +9,16 @@ use engine::wire;
 use super::Port;
 use crate::counters::Counters;
 use crate::io::steer::destination_of;
-use crate::networks::{Multiplexer, NetworkProbes, Topology};
+use crate::networks::{GatewayProbes, Multiplexer, NetworkProbes, Topology};
 use crate::nic::{BURST, Nic};
 
 impl<N: Nic> Port<N> {
     /// Connects the further networks of the port's topology, if there are any.
     pub fn attach_networks(&mut self, further: Vec<N>, runs_probes: bool) {
+        if runs_probes && self.net.router.is_none() {
+            self.gateway_probes = GatewayProbes::new(&self.net, &self.local.vips);
+        }
+
         let Some(topology) = &self.net.topology else { return };
         if topology.networks().len() == 1 {
             return;
@@ -86,6 +90,10 @@ impl<N: Nic> Port<N> {
 
     #[inline]
     pub fn probe_networks(&mut self, now_us: u64, probes_lan: bool, counters: &mut Counters) {
+        if !probes_lan && let Some((gateway, is_unicast)) = self.gateway_probes.next_probe(now_us) {
+            self.solicit(gateway, is_unicast, counters);
+        }
+
         let Some(probes) = &mut self.network_probes else { return };
         let Some(round) = probes.next_round(now_us, probes_lan) else { return };
 

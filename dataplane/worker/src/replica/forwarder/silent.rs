@@ -1,4 +1,5 @@
-//! Forwards established connections while the node is otherwise silent, because it cannot confirm its role.
+//! Forwards established connections while the node is otherwise silent, because it cannot confirm its role, and
+//! stops the pools that must have only one primary.
 //!
 //! Nothing is logged, and no timer runs. The tracker follows the packets, and catches up with the shard once the node
 //! serves again.
@@ -38,6 +39,41 @@ impl<N: Nic> Replica<N> {
         } else {
             io.counters.drop_not_serving += 1;
         }
+    }
+
+    /// Returns a verified segment, unless it is for a pool that the directive has stopped, or another worker must decide
+    /// that.
+    #[inline]
+    pub(crate) fn unless_stopped(
+        &mut self,
+        hash: u32,
+        frame: N::Frame,
+        io: &mut Io<N>,
+    ) -> Option<N::Frame> {
+        if self.directive.stops_writers {
+            self.drop_if_for_writer(hash, frame, io)
+        } else {
+            Some(frame)
+        }
+    }
+
+    #[cold]
+    fn drop_if_for_writer(&self, hash: u32, frame: N::Frame, io: &mut Io<N>) -> Option<N::Frame> {
+        let shard = self.shards.of_hash(hash);
+        let owner = self.shards.owner_of(shard);
+        if owner != io.index {
+            io.hand_off(owner, Path::Lan, frame);
+            return None;
+        }
+
+        let segment = Segment::parse(&frame.bytes()[ethernet::HEADER_LEN..], Checksums::Trusted);
+        if let (Ok(segment), Some(slot)) = (segment, self.shards.slot(shard))
+            && !slot.shard.feeds_writer(&segment)
+        {
+            return Some(frame);
+        }
+        io.counters.drop_not_serving += 1;
+        None
     }
 
     /// Takes the connections of single-writer pools back from the kernel, which keeps forwarding all others.
