@@ -16,6 +16,15 @@ impl Backoff {
         self.failures += 1;
     }
 
+    /// Makes the next delay the shortest one again. The current delay continues.
+    pub fn forget_failures(&mut self) {
+        self.failures = 0;
+    }
+
+    pub fn end_delay(&mut self) {
+        self.not_before_us = 0;
+    }
+
     pub fn left_us(&self, now_us: u64) -> u64 {
         self.not_before_us.saturating_sub(now_us)
     }

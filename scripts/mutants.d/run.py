@@ -1,6 +1,7 @@
-"""Builds the simulation with all mutants of sim/mutants.toml, and runs it once per mutant."""
+"""Builds the simulation and some tests with all mutants of sim/mutants.toml, and tries each."""
 
 import argparse
+import json
 import os
 import re
 import shutil
@@ -20,6 +21,8 @@ SWITCH = (
     '|| std::env::var("HOLDFAST_MUTANT")'
     '.is_ok_and(|names| names.split(",").any(|name| name == "{name}"))); *ON }}'
 )
+# The test programs that a mutant's `test` can name. The integration tests are simulations too.
+TESTS = ["-p", "controlplane", "-p", "quorum", "--lib", "--test", "pair", "--test", "voters"]
 FAILURE = re.compile(r"^seed (.+?) fails after [^:]*: (.*)", re.MULTILINE)
 
 
@@ -65,8 +68,8 @@ def mutate(file: str, edits: list[Edit]) -> str:
     return f"#![allow(warnings)] {source}"
 
 
-def build(work: Path, mutated: dict[str, str]) -> Path:
-    """Builds a copy of the working tree. Preserves mtimes for incremental builds."""
+def copy_tree(work: Path, mutated: dict[str, str]) -> None:
+    """Copies the working tree. Preserves mtimes for incremental builds."""
     listing = ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard"]
     files = subprocess.check_output(listing, cwd=REPO, text=True).split("\0")
     tree = work / "source"
@@ -80,10 +83,37 @@ def build(work: Path, mutated: dict[str, str]) -> Path:
             copy.parent.mkdir(parents=True, exist_ok=True)
             copy.write_bytes(content)
             shutil.copymode(REPO / file, copy)
-    cargo = ["cargo", "build", "--locked", "-qp", "sim", "--target-dir", str(work / "target")]
-    if subprocess.run(cargo, cwd=tree, check=False).returncode != 0:
+
+
+def build(work: Path, arguments: list[str]) -> dict[str, Path]:
+    """Builds the copy of the working tree, and returns the programs by the names of their targets."""
+    options = ["--locked", "-q", "--message-format=json-render-diagnostics"]
+    cargo = ["cargo", *arguments, *options, "--target-dir", str(work / "target")]
+    run = subprocess.run(cargo, cwd=work / "source", stdout=subprocess.PIPE, check=False)
+    if run.returncode != 0:
         sys.exit("cannot build the mutants: see the errors above")
-    return work / "target" / "debug" / "sim"
+
+    artifacts = filter(lambda line: line.get("executable"), map(json.loads, run.stdout.splitlines()))
+    return {artifact["target"]["name"]: Path(artifact["executable"]) for artifact in artifacts}
+
+
+def fails_test(programs: dict[str, Path], mutant: str, test: str) -> bool:
+    """Runs a test, which is given as its program and its name."""
+    program, name = test.split()
+    environment = os.environ | {"HOLDFAST_MUTANT": mutant, "HOLDFAST_ALL_SEEDS": "1"}
+    command = [str(programs[program]), "--exact", name]
+    run = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
+    return run.returncode != 0
+
+
+def is_caught_by_test(programs: dict[str, Path], mutant: str, test: str) -> bool:
+    if not fails_test(programs, mutant, test):
+        print(f"{mutant:32} SURVIVED", flush=True)
+        return False
+    if fails_test(programs, "", test):
+        sys.exit(f"{test} fails even without a mutant; fix that failure first")
+    print(f"{mutant:32} {'':28} {test}", flush=True)
+    return True
 
 
 def failure(sim: Path, mutant: str, arguments: list[str], check: str) -> tuple[str, str] | None:
@@ -132,10 +162,18 @@ def main() -> None:
         print(f"all {len(catalog)} mutants apply")
         return
 
-    sim = build(args.work.resolve(), mutated)
+    work = args.work.resolve()
+    copy_tree(work, mutated)
+    programs = build(work, ["build", "-p", "sim"]) | build(work, ["test", "--no-run", *TESTS])
+
     names = args.names or list(catalog)
     print(f"{'mutant':32} {'seed':28} caught by")
-    caught = sum(is_caught(sim, name, catalog[name], args.worlds) for name in names)
+    caught = sum(
+        is_caught_by_test(programs, name, catalog[name]["test"])
+        if "test" in catalog[name]
+        else is_caught(programs["sim"], name, catalog[name], args.worlds)
+        for name in names
+    )
     print(f"{caught} of {len(names)} mutants were caught")
     sys.exit(caught != len(names))
 

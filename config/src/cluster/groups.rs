@@ -3,10 +3,7 @@
 use std::collections::BTreeSet;
 
 use contract::MAX_PEERS;
-use engine::{
-    addr::Addr,
-    wire::ethernet::Mac,
-};
+use engine::{addr::Addr, settings::PoolSettings, wire::ethernet::Mac};
 use serde::Serialize;
 use worker_config::{Layout, PORTS_PER_GROUP, Split};
 

@@ -24,12 +24,8 @@ use crate::message::Heartbeat;
 use crate::node_state::NodeState;
 
 use super::decision::{Decision, Intent};
+use super::timing::{ADMISSION_TIMEOUT_US, MIN_STABLE_US};
 use super::{Activity, Context, Facts, Partner, Partners, Phase, Serving};
-
-/// Removing a backup that was in sync for less than this time counts as another failed attempt.
-const MIN_STABLE_US: u64 = 10_000_000;
-/// Maximum time for a peer to react to its admission.
-const ADMISSION_TIMEOUT_US: u64 = 2_000_000;
 
 /// Bookkeeping for this node's join attempts and those of its peers.
 #[derive(Debug, Default)]

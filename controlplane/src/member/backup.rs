@@ -13,13 +13,8 @@ use crate::node_state::NodeState;
 use crate::timeline::Timeline;
 
 use super::decision::{Decision, Intent};
-use super::silence::BLOCKED_US;
+use super::timing::{BLOCKED_US, DEFERRAL_TIMEOUTS, QUIET_TAKEOVER_US};
 use super::{Activity, Context, Facts, Partner, Phase, Serving};
-
-/// A takeover that has no packets to send is considered complete after this time.
-const QUIET_TAKEOVER_US: u64 = 1_000_000;
-/// For how many detection timeouts an unfit backup lets a better one take over.
-const DEFERRAL_TIMEOUTS: u64 = 2;
 
 #[derive(Debug, Default)]
 pub(super) struct Takeover {

@@ -3,38 +3,26 @@
 //! The switchover is an ordinary one, so both nodes stay in sync and nothing is lost. Between equally impaired nodes,
 //! nothing moves. An unfit backup still takes over from a dead primary, unless a better one does so first.
 
+use crate::backoff::Backoff;
 use crate::events::{Event, EventQueue};
 use crate::fitness::{Impairment, Test};
 use crate::node_state::NodeState;
 
+use super::timing::{
+    FITNESS_LEAD_US, FLAP_MEMORY_US, HOLD_DOWN_US, NETWORK_LEAD_US, SHORT_HOLD_DOWN_US,
+};
 use super::{Facts, Partner, Serving};
-
-/// The delay after the first switchover attempt. It doubles with each further attempt, up to `MAX_BACKOFF_US`.
-const INITIAL_BACKOFF_US: u64 = 1_000_000;
-const MAX_BACKOFF_US: u64 = 60_000_000;
-/// Time after a switchover during which the new primary keeps the service, even if it is unfit.
-const HOLD_DOWN_US: u64 = 10_000_000;
-/// The same for a primary that cannot serve at all, unless it has already been unfit within `MEMORY_US`.
-const SHORT_HOLD_DOWN_US: u64 = 1_000_000;
-/// Each switchover for a partial impairment doubles the hold-down for the next one, until this time passes without any.
-/// An impairment that follows the role, such as overload, would otherwise make the roles flap.
-const MEMORY_US: u64 = 3_600_000_000;
-/// How long a backup must have been fitter. A change on all hosts is found at a different time on each.
-const LEAD_US: u64 = 1_500_000;
-/// The same for a lost network. It covers the interval at which a backup reads its carrier.
-const NETWORK_LEAD_US: u64 = 200_000;
 
 /// Limits the rate of the switchovers that unfitness causes.
 #[derive(Debug, Default)]
 pub(super) struct Damping {
-    not_before_us: u64,
+    /// Delays each further attempt, until the node has been fit.
+    backoff: Backoff,
     /// When the last switchover made this node the primary.
     arrived_us: Option<u64>,
     last_attempt_us: Option<u64>,
     /// Since when a backup has been fitter than this primary.
     backup_fitter_since_us: Option<u64>,
-    /// The attempts since the node was last fit.
-    attempts: u32,
     /// The number of recent switchovers for a partial impairment, and the time of the last one.
     partial: (u32, u64),
 }
@@ -68,7 +56,7 @@ impl Damping {
         let lead_us = if faults.has(Test::Networks) {
             NETWORK_LEAD_US + facts.config.heartbeat_us
         } else {
-            LEAD_US
+            FITNESS_LEAD_US
         };
         let is_certain = has_lost_lan || now_us >= since_us + lead_us;
         if !is_certain
@@ -87,19 +75,19 @@ impl Damping {
 
     pub fn note_impairment(&mut self, impairment: Impairment) {
         if impairment == Impairment::None {
-            self.attempts = 0;
+            self.backoff.forget_failures();
         }
     }
 
     /// Starts the hold-down period after a switchover to this node.
     pub fn start_hold_down(&mut self, now_us: u64) {
         self.arrived_us = Some(now_us);
-        self.not_before_us = 0;
+        self.backoff.end_delay();
         self.backup_fitter_since_us = None;
     }
 
     fn is_held_down(&self, now_us: u64, impairment: Impairment) -> bool {
-        let may_flap = self.last_attempt_us.is_some_and(|at_us| now_us < at_us + MEMORY_US);
+        let may_flap = self.last_attempt_us.is_some_and(|at_us| now_us < at_us + FLAP_MEMORY_US);
         let is_urgent = impairment == Impairment::Total && !may_flap;
         let hold_down_us = if is_urgent { SHORT_HOLD_DOWN_US } else { HOLD_DOWN_US };
         self.arrived_us.is_some_and(|at_us| now_us < at_us + hold_down_us)
@@ -107,20 +95,18 @@ impl Damping {
 
     fn try_attempt(&mut self, now_us: u64, impairment: Impairment) -> bool {
         let (count, last_us) = self.partial;
-        let count = if now_us > last_us + MEMORY_US { 0 } else { count };
+        let count = if now_us > last_us + FLAP_MEMORY_US { 0 } else { count };
         // A retry of a failed switchover does not make the roles flap.
         let is_retry = count > 0 && self.arrived_us.is_none_or(|at_us| at_us < last_us);
         let is_partial = impairment == Impairment::Partial && !is_retry;
         let is_recent = count > 0 && now_us < last_us + (HOLD_DOWN_US << count.min(8));
-        if now_us < self.not_before_us || is_partial && is_recent {
+        if !self.backoff.is_due(now_us) || is_partial && is_recent {
             return false;
         }
         if is_partial {
             self.partial = (count + 1, now_us);
         }
-        self.not_before_us =
-            now_us + MAX_BACKOFF_US.min(INITIAL_BACKOFF_US << self.attempts.min(16));
-        self.attempts += 1;
+        self.backoff.record_failure(now_us);
         self.last_attempt_us = Some(now_us);
         true
     }

@@ -19,14 +19,8 @@ use crate::node_state::NodeState;
 use crate::peers::Peer;
 use crate::register::MAX_IN_SYNC;
 
+use super::timing::{LONG_TIMEOUT_US, MIN_CEILINGS, WRITERS_TIMEOUT_US};
 use super::{Context, Phase};
-
-/// A timeout of this length exceeds the longest lease. Any lower one is a *short* timeout.
-pub(super) const LONG_TIMEOUT_US: u64 = 30_000_000;
-/// Replaces a short timeout if a pool has a single writer or a standby.
-const WRITERS_TIMEOUT_US: u64 = 60_000_000;
-/// A short timeout lasts for at least this many detection ceilings, so that a tolerated stall cannot cause it.
-const MIN_CEILINGS: u64 = 3;
 
 #[derive(Debug, Default)]
 pub(super) struct Holders {

@@ -11,15 +11,8 @@
 use crate::events::{Event, EventQueue};
 use crate::peers::Peer;
 
+use super::timing::{DOUBT_US, OUTAGE_US, REUNION_US};
 use super::{Context, Phase};
-
-/// How long a node of a pair waits for its peer after its network has returned. The hosts may first have to resolve each
-/// other's addresses, which Linux retries once per second.
-const GRACE_US: u64 = 3_000_000;
-/// How long a doubtful result delays decisions, so that a peer with a working LAN acts first.
-const DOUBT_US: u64 = 500_000;
-/// A failure for less than this time may be due to a slow gateway, which must not cost any connection.
-const OUTAGE_US: u64 = 2_000_000;
 
 /// The result of a test.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -146,7 +139,7 @@ impl Isolation {
         let was_silent = now_us < test.silent_until_us;
         test.silent_until_us = match result {
             Connectivity::CutOff => u64::MAX,
-            _ if was_silent && !context.is_binding() => now_us + GRACE_US,
+            _ if was_silent && !context.is_binding() => now_us + REUNION_US,
             _ => 0,
         };
 

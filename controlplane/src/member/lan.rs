@@ -24,16 +24,8 @@ use crate::peers::Peers;
 use crate::status::LanState;
 
 use super::isolation::Connectivity;
+use super::timing::{BOND_GRACE_US, LAN_LOST_TIMEOUTS, MIN_CARRIER_DEBOUNCE_US};
 use super::{Context, Phase};
-
-/// Number of detection timeouts without a response after which the LAN is considered lost. It stops counting as working
-/// after the first timeout.
-const LOST_TIMEOUTS: u64 = 2;
-/// The additional time for a bond. A switch with fast LACP notices a failed member within it.
-const BOND_GRACE_US: u64 = 3_000_000;
-/// Minimum debounce delay for loss of carrier; half a detection timeout is used if that is longer. A backup polls its
-/// NIC and reports the result well within this time.
-const MIN_CARRIER_DEBOUNCE_US: u64 = 25_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Lan {
@@ -156,7 +148,7 @@ impl Lan {
             && !context.peers.all_are_silent(context.now_us);
         let expects_reply = is_paired || !probes_only_peers(context, lan);
 
-        if expects_reply && for_us > LOST_TIMEOUTS * timeout_us + grace_us {
+        if expects_reply && for_us > LAN_LOST_TIMEOUTS * timeout_us + grace_us {
             LanState::Silent
         } else if lan.responded && for_us <= timeout_us {
             LanState::Answers

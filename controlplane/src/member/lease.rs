@@ -15,11 +15,8 @@ use crate::events::{Event, EventQueue};
 use crate::peers::Peer;
 use crate::register::RegisterKind;
 
-use super::holders::LONG_TIMEOUT_US;
+use super::timing::{ANNOUNCEMENT_US, LONG_TIMEOUT_US, lease_us, renewal_us};
 use super::{Context, Phase};
-
-/// A primary announces its VIPs at this interval.
-const ANNOUNCEMENT_US: u64 = 1_000_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Lease {
@@ -62,7 +59,7 @@ impl Lease {
     pub fn update(&mut self, context: &Context<'_>, evidence: Evidence, events: &mut EventQueue) {
         let Evidence { timeout_us, gap_us, is_absent, has_rival } = evidence;
         let now_us = context.now_us;
-        self.length_us = timeout_us * 5 / 6;
+        self.length_us = lease_us(timeout_us);
 
         // A peer that receives no heartbeats counts from the last announcement.
         let began_us = now_us.saturating_sub(gap_us);
@@ -107,7 +104,7 @@ impl Lease {
         let since_us = self.renewed_us.max(context.role.since_us);
         self.is_suspended
             || self.stops_writers
-            || context.now_us > since_us + self.length_us * 2 / 5
+            || context.now_us > since_us + renewal_us(self.length_us)
                 && context.register == RegisterKind::Binding
                 && context.quorum.has_majority
                 && context.may_be_missed()

@@ -9,9 +9,8 @@ use crate::fitness::Test;
 use crate::peers::Peer;
 
 use super::Context;
+use super::timing::LOSS_TEST_US;
 
-/// How long the probes continue after the last lost heartbeat.
-const TEST_US: u64 = 3_000_000;
 /// The network is lossy once this many of the last eight probes are lost. Fewer can be due to neighbors that have left.
 const LOSSY_PROBES: u32 = 5;
 /// The number of consecutive replies after which a network is no longer suspected, and no longer lossy.
@@ -63,7 +62,7 @@ impl Loss {
     /// Returns whether this node has recently missed a heartbeat of a running peer. It reports that to its peers.
     pub fn is_observed(context: &Context<'_>) -> bool {
         let reachable = context.peers.iter().filter(|peer| !peer.is_silent(context.now_us));
-        reachable.filter_map(Peer::lan_loss_us).any(|at_us| context.now_us < at_us + TEST_US)
+        reachable.filter_map(Peer::lan_loss_us).any(|at_us| context.now_us < at_us + LOSS_TEST_US)
     }
 
     /// Starts or ends the test.

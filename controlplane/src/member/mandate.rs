@@ -14,12 +14,8 @@ use crate::register::{Register, RegisterKind};
 use crate::rollout::Offer;
 
 use super::decision::Intent;
+use super::timing::{FAST_HEARTBEAT_US, RESTART_US};
 use super::{Activity, Context, Decision, Member, Phase, Serving};
-
-/// How long a peer with a different configuration is expected to be restarting with this node's.
-const RESTART_US: u64 = 10_000_000;
-/// The heartbeat interval during a conversion. The nodes' timers may differ, and this suits the shortest valid timeout.
-const FAST_HEARTBEAT_US: u64 = 1_000;
 
 /// What the rollout requires of a member. The member never changes it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

@@ -31,6 +31,8 @@
 //! | rules | `rules.rs`, which selects among the others | return a [`Decision`] |
 //! | `apply.rs` | | the only code that changes the phase or proposes a view |
 //!
+//! `timing.rs` has all fixed times.
+//!
 //! [`Member::publish`] derives the output: `directive.rs` and `heartbeat.rs` report to the workers and the peers,
 //! `routing.rs` and `uplink.rs` decide who announces and forwards in routed mode, and `invariants.rs` checks the result.
 
@@ -74,6 +76,7 @@ mod switchover;
 mod tenure;
 #[cfg(test)]
 pub mod tests;
+mod timing;
 mod uplink;
 mod vip_probe;
 
@@ -243,7 +246,7 @@ impl<R: Register> Member<R> {
         }
 
         // A promoted node has no lease, so it starts over if a peer may have replaced it.
-        if self.role.is_promoted() && gap_us > silence::LISTEN_US {
+        if self.role.is_promoted() && gap_us > timing::LISTEN_US {
             self.apply(now_us, Some(Decision::RequestPromotion));
         }
     }

@@ -15,12 +15,11 @@ use crate::identity::{Identity, NodeName};
 use crate::message::Heartbeat;
 use crate::node_state::NodeState;
 
+use super::timing::LOSSLESS_US;
 use super::{Facts, Partner, Partners, Phase, Serving};
 
 /// Maximum number of times that the delay doubles.
 const MAX_DOUBLINGS: u32 = 6;
-/// A group returns only if no heartbeat of its home node has been lost for this long.
-const LOSSLESS_US: u64 = 1_000_000;
 
 /// Tracks a primary's attempts to move the group back to its home node.
 #[derive(Debug, Default)]

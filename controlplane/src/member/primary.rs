@@ -12,10 +12,8 @@ use super::admission::Joins;
 use super::decision::{Decision, Intent};
 use super::partners::LostBackups;
 use super::switchover::ActiveSwitchover;
+use super::timing::RECENT_HEARTBEATS;
 use super::{Activity, Context, Facts, Partner, Phase, Serving};
-
-/// A peer seen within this many heartbeat intervals is considered alive.
-const RECENT_HEARTBEATS: u64 = 4;
 
 impl Facts<'_> {
     /// Returns the backups to remove. A switchover monitors its successor separately and removes all other backups.

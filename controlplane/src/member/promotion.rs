@@ -15,7 +15,7 @@ use crate::register::View;
 use crate::role_command::RoleCommandError;
 
 use super::decision::{Decision, Intent};
-use super::silence::LISTEN_US;
+use super::timing::LISTEN_US;
 use super::vip_probe::VipProbe;
 use super::{Facts, Phase, RoleState};
 

@@ -22,10 +22,7 @@ use super::decision::Intent;
 use super::new_register::has_left_the_pair;
 use super::partners::Partners;
 use super::phase::{Activity, Phase, Serving};
-
-/// Interval at which the register is polled while a change is pending, in µs.
-const REGISTER_POLL_US: u64 = 500;
-const URGENT_US: u64 = 30_000_000;
+use super::timing::{REGISTER_POLL_US, URGENT_US};
 
 #[derive(Debug)]
 pub(super) struct Proposer<R> {
@@ -172,7 +169,6 @@ impl<R: Register> Proposer<R> {
 
     /// Returns when to poll the register again, so that a missing response gets logged.
     pub fn deadline_us(&self, now_us: u64) -> u64 {
-        // A change can stay pending for days, during which the heartbeats' rate is enough.
         match &self.pending {
             Some(change) if now_us < change.since_us + URGENT_US => now_us + REGISTER_POLL_US,
             _ => u64::MAX,

@@ -23,10 +23,8 @@ use crate::identity::NodeId;
 
 use super::health::Health;
 use super::holders::Holders;
+use super::timing::SHORT_STALL_TIMEOUTS;
 use super::{Activity, Context, Decision, Phase};
-
-/// Maximum length of a short stall, in detection timeouts.
-const SHORT_STALL_TIMEOUTS: u64 = 4;
 
 #[derive(Debug, Default)]
 pub(super) struct Quarantine {

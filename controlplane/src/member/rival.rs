@@ -9,7 +9,7 @@
 //!
 //! A spare starts again once the announcements have ended, if the register allows it.
 
-use super::silence::LISTEN_US;
+use super::timing::LISTEN_US;
 use super::{Context, Facts, Phase};
 
 #[derive(Debug, Default)]

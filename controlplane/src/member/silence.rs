@@ -11,12 +11,8 @@ use crate::peers::Peer;
 
 use super::decision::Intent;
 use super::partners::LostBackups;
+use super::timing::LISTEN_US;
 use super::{Context, Facts, Phase};
-
-/// A primary announces its VIPs every second, so a node that listens for this long notices one.
-pub(super) const LISTEN_US: u64 = 1_500_000;
-/// A working register decides within this time, even if it needs an election.
-pub(super) const BLOCKED_US: u64 = 1_000_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Silence {

@@ -13,11 +13,9 @@ use crate::status::LanState;
 
 use super::decision::{Decision, Intent};
 use super::new_register::has_left_the_pair;
+use super::timing::SURVIVOR_LEAD_US;
 use super::vip_probe::VipProbe;
 use super::{Activity, Facts, Partner, Partners, Phase, Serving};
-
-/// How long a node waits for peers that cannot pair with it, so that one that remembers connections starts first.
-const SURVIVOR_LEAD_US: u64 = 1_000_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Startup {

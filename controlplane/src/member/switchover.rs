@@ -34,16 +34,9 @@ use crate::node_state::NodeState;
 use crate::status::{SwitchoverBy, SwitchoverStatus};
 
 use super::decision::{Decision, Intent};
+use super::timing::{LATE_SEGMENTS_US, STAGE_TIMEOUT_US, TRANSFER_STALL_US};
 use super::{Activity, Context, Facts, Partner, Partners, Phase, Serving};
 
-/// Maximum time for the successor to apply its log backlog, and again to confirm the rest. The log may wait behind the
-/// clients' data or need many retransmissions, but then the clients wait as long without a switchover.
-const STAGE_TIMEOUT_US: u64 = 1_000_000;
-/// Maximum time without progress in a switchover by snapshot. The total time is unlimited, because a node that gives up
-/// is usually stopped next, which is worse for its clients than any pause.
-const STALL_TIMEOUT_US: u64 = 10_000_000;
-/// How long the old primary forwards segments that the network still delivers to it.
-const FORWARDING_US: u64 = 1_000_000;
 const MISFIT: &str = "the connections do not fit the new configuration";
 
 #[derive(Debug, Clone, Copy)]
@@ -259,7 +252,7 @@ impl Switchovers {
     ) -> Option<&'static str> {
         let ActiveSwitchover { partner, since_us, converts_to, .. } = switchover;
         self.note_progress(facts.now_us, facts.report);
-        let is_stalled = facts.now_us.saturating_sub(since_us) > STALL_TIMEOUT_US
+        let is_stalled = facts.now_us.saturating_sub(since_us) > TRANSFER_STALL_US
             && !self.has_progressed(facts.now_us);
 
         let converts = converts_to.is_some();
@@ -329,7 +322,7 @@ impl Switchovers {
     /// Returns the peer that serves, if this node has just switched over to it.
     fn recent_successor(&self, context: &Context<'_>) -> Option<PeerIndex> {
         let (completed_us, epoch) = self.last_completed?;
-        let is_recent = context.now_us.saturating_sub(completed_us) <= FORWARDING_US;
+        let is_recent = context.now_us.saturating_sub(completed_us) <= LATE_SEGMENTS_US;
         let follows =
             matches!(context.phase, Phase::Backup(_) | Phase::Joining(_) | Phase::Spare(_));
         let serves = |index: &PeerIndex| {
@@ -365,7 +358,7 @@ impl Switchovers {
     }
 
     fn has_progressed(&self, now_us: u64) -> bool {
-        self.progress_us.is_some_and(|at_us| now_us.saturating_sub(at_us) <= STALL_TIMEOUT_US)
+        self.progress_us.is_some_and(|at_us| now_us.saturating_sub(at_us) <= TRANSFER_STALL_US)
     }
 }
 

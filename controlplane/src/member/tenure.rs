@@ -7,7 +7,8 @@ use super::holders::Holders;
 use super::lease::{Evidence, Lease};
 use super::quarantine::Quarantine;
 use super::rival::Rival;
-use super::silence::{BLOCKED_US, Silence};
+use super::silence::Silence;
+use super::timing::BLOCKED_US;
 use super::{Activity, Context, Facts, Partner, Phase, Serving};
 
 #[derive(Debug)]

@@ -1,13 +1,11 @@
 //! Probes the VIPs before a node starts without a predecessor (RFC 5227 2.1).
 
+use super::timing::CONFLICT_HOLD_US;
 use super::{Context, Facts, Phase};
 
 /// Several probes fit into the lone-start time, so that a lost one does not start a second primary.
 const PROBES_PER_LONE_START: u64 = 4;
 const PROBES_PER_COLD_START: u64 = 3;
-/// How long another host must have stopped responding for a VIP before a cold start.
-/// With many VIPs, the ARP budget allows only one round of probes per second.
-const CONFLICT_HOLD_US: u64 = 1_500_000;
 
 #[derive(Debug, Default)]
 pub(super) struct VipProbe {

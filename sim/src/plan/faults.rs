@@ -6,6 +6,7 @@ use crate::net::{Burst, Direction, LineId, Router, Station};
 use crate::node::trigger::{Halt, Point};
 use crate::plan::misconfig::Misconfig;
 use crate::plan::outages::Breakage;
+use crate::plan::splits::Expectation;
 use crate::plan::{NODES, OutageKind};
 use crate::time::{MS, S, US};
 use random::Random;
@@ -73,6 +74,10 @@ pub enum Fault {
     RoutingDown { node: usize, for_ns: u64 },
     /// A primary crashes if `status --check` would succeed on any node.
     KillIfProtected,
+    /// The command that should move the VIPs to a node fails.
+    FailClaim { node: usize, for_ns: u64 },
+    /// The world fails unless this is true.
+    Expect(Expectation),
     /// The fence command fails.
     FenceDown { for_ns: u64 },
     /// An operator changes a node's configuration file, and reloads it.
@@ -151,6 +156,8 @@ impl Fault {
             Fault::Probes(_) => "probe incident",
             Fault::RoutingDown { .. } => "routing daemon down",
             Fault::KillIfProtected => "status check",
+            Fault::FailClaim { .. } => "claim command fails",
+            Fault::Expect(_) => "expectation",
             Fault::FenceDown { .. } => "fence command fails",
             Fault::Reload { .. } => "reload",
             Fault::Resize { restarts: false, .. } => "reload with new sizes",

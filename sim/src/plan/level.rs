@@ -110,11 +110,13 @@ pub enum Level {
     Uptime,
     /// Worlds in which a second fault hits a switchover, a removal, a join or a takeover at one of its steps.
     Races,
+    /// Worlds in which a primary cannot confirm its role or cannot attract the traffic, or only one machine remains.
+    Splits,
 }
 
 impl Level {
     /// The levels that a default run covers in addition to [`Level::Full`].
-    pub const EXTRA: [Level; 30] = [
+    pub const EXTRA: [Level; 31] = [
         Level::Mixed,
         Level::Groups,
         Level::Replay,
@@ -145,5 +147,6 @@ impl Level {
         Level::Gateways,
         Level::Uptime,
         Level::Races,
+        Level::Splits,
     ];
 }

@@ -210,7 +210,7 @@ pub(super) fn admits_all_clients(plan: &Plan) -> bool {
 }
 
 /// Removes all other reasons for a client to wait, and applies the timers that `holdfast init` writes.
-fn configure(plan: &mut Plan, random: &mut Random) {
+pub(super) fn configure(plan: &mut Plan, random: &mut Random) {
     plan.faults.clear();
     plan.may_lose_state = true;
     if let Register::Fenced(fence) = &mut plan.register {

@@ -41,7 +41,7 @@ pub(super) struct Backends {
     cleared_ns: Vec<u64>,
     /// The clients of a crowd that have just received a segment, and when.
     contacted: BTreeMap<AddrPort, u64>,
-    writer: Option<writer::Writer>,
+    pub writer: Option<writer::Writer>,
     /// The backends and sources of the connections that sent their FIN to the writer.
     finished: BTreeSet<(usize, AddrPort)>,
     commands: commands::Running,

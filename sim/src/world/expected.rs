@@ -49,6 +49,7 @@ const EFFECTS: &[(&str, &[&str])] = &[
             "with faults",
         ],
     ),
+    ("splits", &["a writer stopped in time", "the right node served", "the last machine reloaded"]),
     (
         "outages",
         &[

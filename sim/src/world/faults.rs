@@ -21,6 +21,7 @@ pub(super) enum Repair {
     Nics,
     Drain,
     Fitness,
+    Claim,
     Routing,
     Misconfig,
 }
@@ -142,8 +143,14 @@ impl World {
                 self.nodes[node].repairs.push_back((now_ns + for_ns, Repair::Routing));
                 self.report_sessions();
             }
-            // These take time, so the caller runs them.
-            Fault::KillIfProtected | Fault::Probes(_) => {}
+            Fault::FailClaim { node, for_ns } => {
+                if let Some(process) = &self.nodes[node].process {
+                    process.request(|node, _| node.note_claim(false));
+                    self.nodes[node].repairs.push_back((now_ns + for_ns, Repair::Claim));
+                }
+            }
+            // These take time or can fail, so the caller runs them.
+            Fault::KillIfProtected | Fault::Probes(_) | Fault::Expect(_) => {}
             Fault::FenceDown { for_ns } => {
                 if let Registers::Fenced(fence) = &mut self.registers {
                     fence.fail_until(now_ns + for_ns);
@@ -296,6 +303,7 @@ impl World {
         match repair {
             Repair::Speed => process.loop_ns = self.plan.machines[index].loop_ns,
             Repair::Fitness => self.set_blocked(index, false),
+            Repair::Claim => drop(process.request(|node, _| node.note_claim(true))),
             Repair::Routing => self.report_sessions(),
             Repair::Drain => self.set_drained(index, false),
             Repair::Nics => {

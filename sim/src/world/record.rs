@@ -86,6 +86,7 @@ impl FaultRecord {
             | Fault::CutRegister { for_ns, .. }
             | Fault::FailDisk { for_ns, .. }
             | Fault::Unfit { for_ns, .. }
+            | Fault::FailClaim { for_ns, .. }
             | Fault::WitnessDown { for_ns }
             | Fault::FenceDown { for_ns }
             | Fault::ReduceMtu {

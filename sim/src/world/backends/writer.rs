@@ -12,10 +12,12 @@ use engine::settings::Balance;
 
 /// The backend that received the latest SYN.
 #[derive(Debug)]
-pub(super) struct Writer {
+pub(in crate::world) struct Writer {
     backend: usize,
     /// The time of that SYN.
     offered_ns: u64,
+    /// When the backend was last sent data.
+    pub fed_ns: u64,
     /// The sources of the connections that the backend has been offered since it became the writer.
     connections: BTreeSet<AddrPort>,
 }
@@ -53,11 +55,16 @@ impl World {
             let writer = self.backends.writer.get_or_insert(Writer {
                 backend,
                 offered_ns: 0,
+                fed_ns: 0,
                 connections: BTreeSet::new(),
             });
             writer.offered_ns = self.now_ns;
             writer.connections.insert(header.source);
         }
+        if let Some(writer) = self.backends.writer.as_mut().filter(|_| header.payload_len > 0) {
+            writer.fed_ns = self.now_ns;
+        }
+
         let is_current =
             |it: &Writer| it.backend == backend && it.connections.contains(&header.source);
         if self.backends.writer.as_ref().is_some_and(is_current) {
