@@ -306,7 +306,8 @@ fn single_writer_fails_back_to_a_new_backend_only_after_its_check() {
     const NEW: &str = "10.77.0.10:9001";
     let keys = "[[cluster.pool]]\nbalance = \"single_writer\"\nfailback = true\ncheck = \"connect\"\n\
                 check_every_ms = 500\n";
-    let lab = Lab::up().with_slow_detection();
+    let lab =
+        Lab::up().with_slow_detection().set("LAB_EDIT", "/^shards/a allow_split_brain = true");
     serve(&lab, BACKEND);
     let lab = lab.serving(relay(1007, "swmu", &[BACKEND]).replace("[[cluster.pool]]\n", keys));
     let clients = vec![echo_client(&lab, "client", &format!("TCP:{VIP}:1007"))];

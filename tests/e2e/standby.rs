@@ -17,6 +17,7 @@ fn standby_continues_and_the_lost_backend_is_stale_until_it_is_enabled() {
         .replace("[[cluster.pool]]\n", "[[cluster.pool]]\nstandby = true\n")
         .replace("kind = \"relay\"\n", "kind = \"relay\"\nlog_connections = true\n");
     let lab = Lab::up().with_slow_detection().set("LAB_EXTRA", table);
+    let lab = lab.set("LAB_EDIT", "/^shards/a allow_split_brain = true");
     let listeners = BACKENDS.map(|address| lab.as_client(|| TcpListener::bind(address).unwrap()));
     listeners.iter().for_each(|listener| listener.set_nonblocking(true).unwrap());
     lab.run(&["start"]);

@@ -67,7 +67,9 @@ fn manual_has_every_key() {
         keys::<WitnessSection>("witness.toml.witness."),
     ];
     assert_eq!(keys::<WitnessFile>(""), ["cluster", "register", "witness", "log"]);
-    let known: BTreeSet<_> = known.into_iter().flatten().collect();
+    let mut known: BTreeSet<_> = known.into_iter().flatten().collect();
+    // This alias is in the row of its key.
+    assert!(known.remove("cluster.tls_without_fence"));
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/configuration.md");
     let page = std::fs::read_to_string(path).unwrap();
     let (mut documented, mut table) = (BTreeSet::new(), "");

@@ -159,10 +159,26 @@ fn retries_are_limited_and_need_a_mode_that_counts_them() {
 }
 
 #[test]
+fn either_name_of_the_key_accepts_the_risk_of_two_writers() {
+    let pool = "[[cluster.pool]]\nname = 'pg'\nbalance = 'single_writer'\ncheck = 'connect'\n\
+                backend = [{ name = 'pg1', address = '10.0.5.11:5432' }]";
+    let with = |key: &str| {
+        let head = super::GOOD.replacen("[cluster]", &format!("[cluster]\n{key}"), 1);
+        super::read(&format!("{head}\n{pool}")).map(|config| config.manifest())
+    };
+
+    assert!(with("").unwrap_err().to_string().contains("allow_split_brain"));
+    assert_eq!(
+        with("allow_split_brain = true").unwrap(),
+        with("tls_without_fence = true").unwrap()
+    );
+}
+
+#[test]
 fn single_writer_needs_a_check_and_excludes_other_policies() {
     let backends =
         backend_table("pg1", "10.0.5.11:5432", "") + &backend_table("pg2", "10.0.5.12:5432", "");
-    let pool = |keys: &str| with_relay("", &format!("{keys}\n{backends}"));
+    let pool = |keys: &str| with_relay("", &format!("{keys}\n{backends}\n{}", super::tls::FENCE));
     let valid = "balance = \"single_writer\"\ncheck = \"connect\"\n";
     for (keys, failback) in [("", false), ("failback = true", true)] {
         let balance = pool(&format!("{valid}{keys}")).unwrap().cluster.pools[0].balance;

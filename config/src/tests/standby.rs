@@ -3,6 +3,7 @@
 use engine::settings::StandbySettings;
 
 use super::relays::{backend_table, with_relay};
+use super::tls::FENCE;
 use super::{ConfigError, NodeConfig, THREE_VOTERS, assert_rejected, read, text_with_nodes};
 
 fn with_backends(keys: &str, backends: &[(&str, &str)]) -> Result<NodeConfig, ConfigError> {
@@ -11,7 +12,7 @@ fn with_backends(keys: &str, backends: &[(&str, &str)]) -> Result<NodeConfig, Co
     };
     with_relay(
         "",
-        &format!("{keys}\n{}", backends.iter().enumerate().map(table).collect::<String>()),
+        &format!("{keys}\n{}\n{FENCE}", backends.iter().enumerate().map(table).collect::<String>()),
     )
 }
 

@@ -7,7 +7,7 @@ use engine::{settings::ProxyHeader, tls::Version};
 use super::{ConfigError, GOOD, NodeConfig, assert_contains, assert_rejected, read};
 use crate::{changes::tls_obstacle, tests::is_reloadable};
 
-const FENCE: &str = "[register]\nfence = '/sbin/fence'";
+pub(super) const FENCE: &str = "[register]\nfence = '/sbin/fence'";
 const ECHO: &str = "kind = 'echo'\ntls_cert_file = 'a.pem'";
 const HTTP: &str = "kind = 'http'\nroot = '/'\ntls_cert_file = 'a.pem'";
 const RELAY: &str = "kind = 'relay'\npool = 'web'\ntls_cert_file = 'a.pem'";

@@ -85,7 +85,8 @@ impl SpareReason {
             SpareReason::Superseded => "superseded by a newer primary",
             SpareReason::LostTie => "stepped down in favor of a higher-ranked primary",
             SpareReason::Rival => {
-                "another node announces the VIPs, but its heartbeats do not arrive; check the firewalls between the nodes"
+                "paused while another node announces the VIPs, although its heartbeats do not arrive; check the \
+                 firewalls between the nodes"
             }
             SpareReason::Diverged => "the local state diverged from the primary's",
             SpareReason::LogRejected => "part of the log could not be applied",

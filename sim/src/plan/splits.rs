@@ -176,14 +176,11 @@ fn separate(plan: &mut Plan, from_ns: u64, until_ns: u64) {
         plan.add_faults([(from_ns, Fault::BlockPeer { node, peer, for_ns })]);
     }
 
-    // An appliance also exchanges heartbeats on the LAN.
-    if !plan.machines[FIRST].member.shared_path {
-        for ((station, _), conditions) in &mut plan.lines {
-            conditions.cuts_only_udp = matches!(station, Station::Lan(_));
-        }
-        for direction in [Direction::In, Direction::Out] {
-            let line = (Station::Lan(FIRST), direction);
-            plan.add_faults([(from_ns, Fault::Cut { line, for_ns })]);
-        }
+    for ((station, _), conditions) in &mut plan.lines {
+        conditions.cuts_only_udp = matches!(station, Station::Lan(_));
+    }
+    for direction in [Direction::In, Direction::Out] {
+        let line = (Station::Lan(FIRST), direction);
+        plan.add_faults([(from_ns, Fault::Cut { line, for_ns })]);
     }
 }

@@ -240,7 +240,7 @@ fn cold_start_prefers_the_node_with_a_lan() {
     for register in [RegisterType::Pair, RegisterType::External] {
         let mut world = unstarted(register).start_all();
         world.set_unplugged(A, true);
-        assert_starts_after(&mut world, B, 10_000);
+        assert_starts_after(&mut world, B, 1_000);
     }
 }
 
@@ -311,8 +311,10 @@ fn promotion_does_not_interrupt_a_primary_that_serves_alone() {
     world.register_cut[A] = true;
     world.run_ms(2 * TIMEOUT_MS);
 
-    assert_eq!(world.command(A, &RoleCommand::Promote), Ok(Accepted::NothingToDo));
+    assert_eq!(world.command(A, &RoleCommand::Promote), Ok(Accepted::Done));
+    world.run_ms(1);
     assert_eq!((world.role(A), world.directive(A).silent), (OPEN, false));
+    assert!(world.status(A).promoted);
 }
 
 #[test]

@@ -11,7 +11,8 @@ const WRITERS_LEASE_MS: u64 = 25_000;
 /// Returns a cluster whose primary serves without a backup, and has lost its peer and the register.
 fn lone_primary(has_writers: bool) -> World {
     let mut world = formed(RegisterType::External);
-    world.reports[A].has_writers = has_writers;
+    world.reports.iter_mut().for_each(|report| report.has_writers = has_writers);
+    world.run_ms(100);
     world.members[B] = None;
     world.run_ms(500);
     world.register_cut[A] = true;

@@ -1,6 +1,6 @@
 //! Tests this node's connectivity on the service LAN. While the control plane suspects a failure, the main worker sends
 //! ARP requests and neighbor solicitations from the node's own address to gateways, peers and recently seen clients.
-//! Only replies to these probes count, because they prove that both directions work. No probes are sent in normal
+//! Only replies to these probes count, because they prove that both directions work. These probes are not sent in normal
 //! operation. `controlplane/src/member/lan.rs` acts on the result.
 
 use contract::{ArpBudget, LanResponses, NeighborProbe, ProbeCounts};

@@ -123,11 +123,8 @@ fn probe_reply_proves_lan_works_over_ipv4_and_ipv6() {
             probes.iter().filter(|(target, _)| *target == gateway).count()
         };
         let mut node = Node::new(Some(gateway));
-        assert_eq!(
-            node.run_ms(1_000),
-            [],
-            "no probes should be sent unless the directive requests them"
-        );
+        let probes = node.run_ms(1_000);
+        assert_eq!((probes.len(), count_probes(&probes)), (1, 1), "only the gateway is watched");
         assert_eq!(node.lan(), None);
         node.manual.set(PROBING);
         let since_us = node.now_us + 1_000;
@@ -165,7 +162,8 @@ fn probe_reply_proves_lan_works_over_ipv4_and_ipv6() {
         assert!(count_probes(&node.run_ms(100)) >= 3 && node.awaits_reply());
         node.manual.set(NORMAL);
         node.run_ms(1);
-        assert_eq!(node.run_ms(1_000), []);
+        let probes = node.run_ms(1_000);
+        assert_eq!((probes.len(), count_probes(&probes)), (1, 1));
         assert_eq!(node.lan(), None);
     }
 }
