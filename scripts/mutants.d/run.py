@@ -21,8 +21,11 @@ SWITCH = (
     '|| std::env::var("HOLDFAST_MUTANT")'
     '.is_ok_and(|names| names.split(",").any(|name| name == "{name}"))); *ON }}'
 )
-# The test programs that a mutant's `test` can name. The integration tests are simulations too.
-TESTS = ["-p", "controlplane", "-p", "quorum", "--lib", "--test", "pair", "--test", "voters"]
+# The Cargo arguments for the test programs that a mutant's `test` can name.
+TESTS = [
+    "--lib -p controlplane -p quorum -p replication",
+    "--test pair --test voters -p quorum -p worker",
+]
 FAILURE = re.compile(r"^seed (.+?) fails after [^:]*: (.*)", re.MULTILINE)
 
 
@@ -164,7 +167,9 @@ def main() -> None:
 
     work = args.work.resolve()
     copy_tree(work, mutated)
-    programs = build(work, ["build", "-p", "sim"]) | build(work, ["test", "--no-run", *TESTS])
+    programs = build(work, ["build", "-p", "sim"])
+    for arguments in TESTS:
+        programs |= build(work, ["test", "--no-run", *arguments.split()])
 
     names = args.names or list(catalog)
     print(f"{'mutant':32} {'seed':28} caught by")

@@ -7,6 +7,7 @@ mod majority;
 mod many;
 mod outages;
 mod placement;
+mod races;
 mod recovery;
 mod splits;
 mod successor;

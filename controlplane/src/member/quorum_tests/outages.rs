@@ -6,9 +6,9 @@ use super::*;
 use crate::fitness::{PathResults, Test};
 use crate::member::tests::world::{LINKS, RegisterType};
 
-const TIMEOUT_MS: u64 = 3_000;
+pub(super) const TIMEOUT_MS: u64 = 3_000;
 
-fn unstarted(register: RegisterType) -> World {
+pub(super) fn unstarted(register: RegisterType) -> World {
     let config = MemberConfig {
         holder_timeout_us: Some(TIMEOUT_MS * 1_000),
         lone_start_us: 10_000_000,
@@ -35,7 +35,7 @@ pub(super) fn out_of_sync(register: RegisterType) -> World {
 }
 
 /// Returns a pair of which only `side` still runs, without the register.
-fn last_machine(side: usize) -> World {
+pub(super) fn last_machine(side: usize) -> World {
     let mut world = formed(RegisterType::External);
     world.members[1 - side] = None;
     world.register_cut[side] = true;
@@ -50,7 +50,7 @@ pub(super) fn pause(world: &mut World, side: usize, ms: u64) {
 }
 
 #[track_caller]
-fn assert_starts_after(world: &mut World, side: usize, ms: u64) {
+pub(super) fn assert_starts_after(world: &mut World, side: usize, ms: u64) {
     world.run_ms(ms - 100);
     assert!(!world.serves(side), "started early");
     world.run_ms(300);

@@ -36,6 +36,8 @@ const MAX_BATCH: u64 = 16;
 const STALL_THRESHOLD_US: u64 = 50_000;
 /// Interval at which the TLS thread is polled for completed sessions.
 const TLS_POLL_INTERVAL_US: u64 = 200;
+/// The distance between the first local ports of two consecutive seeds.
+const PORT_STRIDE: u64 = 1_009;
 /// Maximum number of local ports to try for one check.
 const MAX_PORT_ATTEMPTS: u16 = 16;
 /// Maximum number of response bytes to read and discard after the verdict, so the backend can close cleanly.
@@ -142,7 +144,8 @@ impl Prober {
             loss_reports: 0,
             targets: targets.into(),
             network,
-            next_port: (seed % u64::from(PORTS)) as u16,
+            // A backend may still have a half-open check of the previous incarnation, whose seed can be similar.
+            next_port: (seed.wrapping_mul(PORT_STRIDE) % u64::from(PORTS)) as u16,
             started_us: None,
             due_us: 0,
             response: vec![0; MAX_RESPONSE_LEN].into(),

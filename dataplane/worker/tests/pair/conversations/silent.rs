@@ -94,6 +94,37 @@ fn single_writers_and_fully_silent_nodes_forward_nothing() {
 }
 
 #[test]
+fn only_pools_with_a_writer_stop_and_they_resume_afterward() {
+    for (mode, workers) in [(PoolMode::Forward, 1), (PoolMode::Forward, 3), (PoolMode::Relay, 3)] {
+        for has_writer in [false, true] {
+            let mut config = config(mode, &[BACKEND]);
+            if has_writer {
+                config.pools[0].balance = Balance::SingleWriter { failback: false };
+            }
+            let mut rig = connected(1, [workers, 1], &config);
+            manual(&rig.world, 0).set(Directive { stops_writers: true, ..ALONE });
+            rig.run_ms(3);
+
+            let received = rig.backend.received.len();
+            rig.client.unsent = b"write".to_vec();
+            rig.run_ms(100);
+            assert_eq!(rig.backend.received.len() == received, has_writer, "{mode:?}");
+
+            manual(&rig.world, 0).set(ALONE);
+            assert!(rig.run_until(3_000, |rig| rig.backend.received.len() == received + 5));
+        }
+    }
+}
+
+#[test]
+fn frozen_backup_confirms_nothing() {
+    let mut rig = connected(1, [1, 1], &config(PoolMode::Relay, &[BACKEND]));
+    update_directive(&rig.world, 1, |backup| backup.majority.frozen = true);
+    rig.run_ms(3);
+    assert!(!ping_pong(&mut rig, 100));
+}
+
+#[test]
 fn port_that_a_successor_has_reused_passes_no_data() {
     for offset in [1, 1 << 31, u32::MAX - 100_000] {
         let mut rig = connected(1, [1, 1], &config(PoolMode::Forward, &[BACKEND]));
