@@ -20,8 +20,8 @@ fn transfer_state(world: &mut World, side: usize) {
 #[test]
 fn removal_that_was_pending_for_a_whole_lease_does_not_renew_it() {
     let mut world = formed(RegisterType::External);
-    world.members[B] = None;
-    world.register_cut[A] = true;
+    world.start(B, 7);
+    world.register_cut = [true; 3];
     world.run_ms(TIMEOUT_MS - 200);
 
     world.register_cut[A] = false;
