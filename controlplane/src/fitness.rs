@@ -149,8 +149,8 @@ impl fmt::Display for Test {
             }
             Test::Loss => "its network loses many packets; check its cable, NIC and switch port",
             Test::Claim => {
-                "its node.claim command could not move the VIPs; see claim_failed in its log, repair the command, and \
-                 restart that node or run `holdfast switchover --force`"
+                "its node.claim command could not move the VIPs; see claim_failed in its log, and repair the command; \
+                 a backup then needs a restart, or `holdfast switchover --force`"
             }
             Test::Disk => {
                 "its voter cannot write register.state; repair the disk, and the voter resumes"

@@ -72,6 +72,10 @@ pub enum RoleCommandError {
     #[error("cannot switch over to {peer}, which {}", crate::fitness::Test::Register)]
     PeerLacksRegister { peer: NodeName },
     #[error(
+        "cannot switch over, because this node cannot update the register; see the register line of `holdfast status`"
+    )]
+    LacksRegister,
+    #[error(
         "cannot drain this node, which has the router's last route to a VIP; {peer} {}",
         crate::fitness::Test::Router
     )]
@@ -127,6 +131,7 @@ impl RoleCommandError {
             PeerNotInSync { peer } | PeerLacksRegister { peer } | LastRoute { peer } => {
                 (ErrorCode::PeerNotInSync, Some(peer))
             }
+            LacksRegister => (ErrorCode::Busy, None),
             PeerDrained { peer } => (ErrorCode::PeerDrained, Some(peer)),
             PeerIncompatible { peer, .. } => (ErrorCode::PeerIncompatible, Some(peer)),
         }

@@ -109,7 +109,7 @@ pub fn promote(args: &PromoteArgs) -> anyhow::Result<ExitCode> {
     let client = AdminClient::new(&node_socket::for_node(&args.node)?);
     let accepted = send_with_retries(&client, None, RoleCommand::Promote, Some(PROMOTION_TIMEOUT))?;
     if accepted == Accepted::NothingToDo {
-        return print_result("the node is already serving");
+        return print_result("the node is already serving, and needs no promotion now");
     }
 
     let is_primary = |member: &MemberStatus| member.state == NodeState::Primary;

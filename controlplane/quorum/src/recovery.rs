@@ -45,7 +45,10 @@ impl fmt::Display for Obstacle {
 
         f.write_str("a majority of the voters lost their state; ")?;
         match self {
-            Self::Holder(node) => write!(f, "{RESTART} on {node}"),
+            Self::Holder(node) => write!(
+                f,
+                "{RESTART} on {node}; if no other node has served meanwhile, run `holdfast promote --force` there instead"
+            ),
             Self::LearnerHolds => {
                 write!(f, "{RESTART} on each node that is still a primary or a backup")
             }

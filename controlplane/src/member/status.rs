@@ -13,6 +13,7 @@ use crate::rollout::Outcome;
 use crate::status::{Gate, MemberCounters, MemberStatus};
 
 use super::silence::Silence;
+use super::timing::LISTEN_US;
 use super::{Activity, Facts, Member, Phase, Serving, facts};
 
 const UNKNOWN_KEY: &str =
@@ -193,6 +194,8 @@ impl Facts<'_> {
             Phase::Starting if self.peers.all_are_silent(self.now_us) => {
                 if self.peers.saw_unknown_key(self.now_us) {
                     UNKNOWN_KEY
+                } else if self.announced_us().is_some_and(|at_us| self.now_us < at_us + LISTEN_US) {
+                    "another host announces the VIPs, but no heartbeats arrive; check the firewalls between the nodes"
                 } else if self.awaits_other_register() {
                     "waiting for its peer, because the register is new"
                 } else {

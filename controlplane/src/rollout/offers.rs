@@ -202,7 +202,9 @@ impl Offers {
         let Some(file) = self.entries.iter_mut().rfind(|entry| !entry.is_from_peer) else { return };
         let mut awaited = [false; MAX_PEERS];
         let is_pending = file.offer.digests() != first.peers.identity().digests();
-        if is_pending && !file.waits_for_all && !first.is_last {
+        // A restart would cost the last node what it remembers.
+        let needs_no_consent = first.is_last && !file.offer.needs_switchover;
+        if is_pending && !file.waits_for_all && !needs_no_consent {
             let lacking =
                 file.needed(now_us, first).filter(|index| !file.is_held_by(first.peers, *index));
             lacking.for_each(|index| awaited[index.as_usize()] = true);

@@ -179,3 +179,11 @@ fn primary_whose_claim_fails_switches_over_and_stays_unfit() {
     assert_eq!(world.roles(), (Role::Backup, CONFIRMED));
     assert!(world.status(B).takeover_obstacle.unwrap().contains(Test::Claim.name()));
 }
+
+#[test]
+fn switchover_is_refused_while_the_primary_cannot_update_the_register() {
+    let mut world = formed(RegisterType::External);
+    world.register_cut = [true; 3];
+    world.run_ms(10);
+    assert_eq!(world.command(A, &SWITCHOVER), Err(RoleCommandError::LacksRegister));
+}
