@@ -10,6 +10,7 @@ use crate::status::LanState;
 use super::isolation::Isolation;
 use super::lan::Lan;
 use super::loss::Loss;
+use super::timing::BLOCKED_US;
 use super::{Activity, Context, Phase, Serving};
 
 #[derive(Debug, Default)]
@@ -18,11 +19,16 @@ pub(super) struct Health {
     pub isolation: Isolation,
     pub loss: Loss,
     pub fitness: Assessor,
+    /// When this node was last able to update the register.
+    had_majority_us: u64,
 }
 
 impl Health {
     /// Runs the tests that depend on the phase. `lacks_session` is the result of the `router` test.
     pub fn update(&mut self, context: &Context<'_>, lacks_session: bool, events: &mut EventQueue) {
+        if context.quorum.has_majority {
+            self.had_majority_us = context.now_us;
+        }
         self.test_network(context, events);
         self.assess_fitness(context, lacks_session, events);
     }
@@ -77,6 +83,12 @@ impl Health {
 
     pub fn faults(&self) -> Faults {
         self.fitness.own.faults
+    }
+
+    /// Returns whether the register has been out of reach for longer than an election takes.
+    pub fn has_lost_register(&self, context: &Context<'_>) -> bool {
+        let since_us = self.had_majority_us.max(context.role.since_us);
+        !context.quorum.has_majority && context.now_us > since_us + BLOCKED_US
     }
 
     pub fn impairment(&self) -> Impairment {

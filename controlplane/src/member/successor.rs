@@ -47,11 +47,14 @@ impl Facts<'_> {
         let primary = self.view.primary_name();
         match *self.phase {
             _ if to.is_some() && to == primary => Ok(None),
-            // The request would stay pending, and swap the roles at some later time. A drain wants that.
-            Phase::Primary(_) if !self.quorum.has_majority && tolerance != Tolerance::Leaving => {
-                Err(RoleCommandError::LacksRegister)
+            Phase::Primary(serving) => {
+                let successor = self.successor(serving, to, tolerance)?;
+                // The request would stay pending, and swap the roles at some later time. A drain wants that.
+                if self.health.has_lost_register(self) && tolerance != Tolerance::Leaving {
+                    return Err(RoleCommandError::LacksRegister);
+                }
+                Ok(Some(successor))
             }
-            Phase::Primary(serving) => self.successor(serving, to, tolerance).map(Some),
             Phase::Starting | Phase::Forming(_) => Err(RoleCommandError::Busy),
             Phase::Backup(_) | Phase::Joining(_) | Phase::Spare(_) => {
                 Err(RoleCommandError::NotPrimary { primary })

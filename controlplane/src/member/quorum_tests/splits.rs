@@ -184,6 +184,6 @@ fn primary_whose_claim_fails_switches_over_and_stays_unfit() {
 fn switchover_is_refused_while_the_primary_cannot_update_the_register() {
     let mut world = formed(RegisterType::External);
     world.register_cut = [true; 3];
-    world.run_ms(10);
+    world.run_ms(1_500);
     assert_eq!(world.command(A, &SWITCHOVER), Err(RoleCommandError::LacksRegister));
 }
