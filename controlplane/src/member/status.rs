@@ -2,7 +2,7 @@
 
 use contract::{Directive, GateMode, Role};
 
-use crate::events::{Event, awaits_holder};
+use crate::events::{Event, SpareReason, awaits_holder};
 use crate::fields::FileState;
 use crate::identity::NodeId;
 use crate::message::{Heartbeat, MessageError};
@@ -168,16 +168,18 @@ impl Facts<'_> {
 
         let lacks_state =
             matches!(self.phase, Phase::Starting | Phase::Spare(_) | Phase::Joining(_));
-        if lacks_state
-            && self.tenure.holders.is_waiting(self)
-            && self.peers.all_are_silent(self.now_us)
-        {
-            // The holder may be running with another key, in which case it must not be given up.
+        if lacks_state && self.peers.all_are_silent(self.now_us) {
+            // In these two cases, a peer is running, so the operator must not be advised to give it up.
             if self.peers.saw_unknown_key(self.now_us) {
                 return Some(UNKNOWN_KEY.into());
             }
-            let holder = self.tenure.holders.possible(self)?;
-            return Some(awaits_holder(holder, self.tenure.holders.left_us(self.now_us)));
+            if self.announced_us().is_some_and(|at_us| self.now_us < at_us + LISTEN_US) {
+                return Some(SpareReason::Rival.description().into());
+            }
+            if self.tenure.holders.is_waiting(self) {
+                let holder = self.tenure.holders.possible(self)?;
+                return Some(awaits_holder(holder, self.tenure.holders.left_us(self.now_us)));
+            }
         }
 
         self.phase_reason()
@@ -192,11 +194,7 @@ impl Facts<'_> {
                 "waiting because this node does not match a peer: see group 0"
             }
             Phase::Starting if self.peers.all_are_silent(self.now_us) => {
-                if self.peers.saw_unknown_key(self.now_us) {
-                    UNKNOWN_KEY
-                } else if self.announced_us().is_some_and(|at_us| self.now_us < at_us + LISTEN_US) {
-                    "another host announces the VIPs, but no heartbeats arrive; check the firewalls between the nodes"
-                } else if self.awaits_other_register() {
+                if self.awaits_other_register() {
                     "waiting for its peer, because the register is new"
                 } else {
                     "waiting for its peer"
