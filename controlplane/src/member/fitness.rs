@@ -86,6 +86,11 @@ impl Damping {
         self.backup_fitter_since_us = None;
     }
 
+    /// A node that replaces a failed primary has not made the roles flap, so it may pass the service on at once.
+    pub fn end_hold_down(&mut self) {
+        self.arrived_us = None;
+    }
+
     fn is_held_down(&self, now_us: u64, impairment: Impairment) -> bool {
         let may_flap = self.last_attempt_us.is_some_and(|at_us| now_us < at_us + FLAP_MEMORY_US);
         let is_urgent = impairment == Impairment::Total && !may_flap;

@@ -222,7 +222,10 @@ impl Rules {
                 }
                 Some(Decision::Enter(Phase::Forming(partners.since(now_us))))
             }
-            Intent::TakeOver(suspicion) => self.takeover.begin(facts, suspicion, events),
+            Intent::TakeOver(suspicion) => {
+                self.damping.end_hold_down();
+                self.takeover.begin(facts, suspicion, events)
+            }
             Intent::Remove { lost } => {
                 self.removals.clear();
                 facts.finish_removals(lost, &mut self.joins, events)
