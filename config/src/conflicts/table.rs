@@ -4,7 +4,7 @@ use super::Conflict;
 use super::features::*;
 
 const ONE_PRIMARY: &str = "configure [register] as described in high-availability.md, or accept the risk with \
-    allow_split_brain = true in [cluster], which 0.7.0 calls tls_without_fence";
+    allow_split_brain = true in [cluster]; while 0.7.0 runs, write tls_without_fence instead";
 
 pub static CONFLICTS: &[Conflict] = &[
     Conflict {

@@ -96,20 +96,22 @@ fn mismatch(running: &str, other: &str) -> Option<String> {
     })
 }
 
-/// Reports edits that are not in effect, and with which a restarted node could not join.
+/// Reports edits that are not in effect. A restarted node must adopt the running configuration, so the other checks
+/// would examine the wrong one. Only a node's own settings may change with its restart.
 fn examine_pending_changes(node: &RunningNode, findings: &mut Findings) {
     let preview = match node.client.preview_reload() {
         Ok(preview) => preview,
         Err(error) => {
-            return findings.unchecked.push(format!("edits since the last reload:\n{error}"));
+            let obstacle = format!("the running node cannot reload its file:\n{error}");
+            return findings.obstacles.push(obstacle);
         }
     };
 
-    let keys = preview.keys.iter().filter(|change| change.effect == Effect::Stop.name());
+    let keys = preview.keys.iter().filter(|change| change.effect != Effect::Restart.name());
     let files = preview.has_new_files.then_some("the served files");
     for what in keys.map(|change| change.key.as_str()).chain(files) {
         findings.obstacles.push(format!(
-            "a change to {what} is not in effect; undo it, or apply it to all nodes first"
+            "a change to {what} is not in effect; undo it, or first apply it with `holdfast reload` on all nodes"
         ));
     }
 }

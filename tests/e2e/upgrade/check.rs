@@ -38,6 +38,13 @@ fn other_binaries_and_pending_edits_are_examined() {
     let by_old = format!("{old} upgrade-check -s $LAB_DIR/a.sock $(command -v holdfast) --json");
     assert_approved(&serde_json::from_str(&lab.sh(&by_old)).unwrap());
 
+    // A release could reject the running configuration, although it accepts the edited one.
+    lab.sh("sed -i '/^shards/a tls_without_fence = true' $LAB_DIR/a.toml");
+    assert_refused(&check(&lab, "a", &[]), "tls_without_fence is not in effect");
+    lab.sh("sed -i s/tls_without_fence/allow_split_brain/ $LAB_DIR/a.toml");
+    assert_refused(&check(&lab, "a", &[]), "cannot reload its file");
+    lab.sh("sed -i /allow_split_brain/d $LAB_DIR/a.toml");
+
     lab.add_file("new.html", b"new");
     assert_refused(&check(&lab, "a", &[]), "served files");
 }
