@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use contract::Epoch;
+use controlplane::register::Health;
 use controlplane::{QuorumChannels, QuorumRegister, View};
 use etcd::{Operation, Proposer, Reply};
 use random::Random;
@@ -178,6 +179,7 @@ impl Etcd {
         if client.paused_until_us > now_us {
             return;
         }
+        client.channels.set_health(Health::of_external(!self.is_down && !self.cut[index]));
         while let Ok(change) = client.channels.changes.try_recv() {
             client.proposer.propose(change);
         }

@@ -183,6 +183,7 @@ impl Trio {
         }
         let channels = self.channels.get_mut(index).and_then(Option::as_mut);
         if let Some(channels) = channels {
+            channels.set_health(voter.health());
             while let Ok(change) = channels.changes.try_recv() {
                 voter.propose(0, change);
                 self.has_work[index] = true;
