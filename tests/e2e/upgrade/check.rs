@@ -22,8 +22,8 @@ fn assert_refused(verdict: &Value, expected: &str) {
 #[ignore = "slow: run with scripts/test --all"]
 fn other_binaries_and_pending_edits_are_examined() {
     let old = build("last-release");
-    let lab = Lab::up().with_binary(&old);
-    lab.start_with(&[SLOW_DETECTION]);
+    let lab = Lab::up();
+    lab.start_with(&[SLOW_DETECTION, ("LAB_HOLDFAST", &old)]);
 
     // Each script stands for a release that differs from the last one only in its output.
     for (edit, obstacle) in [
