@@ -2,7 +2,7 @@
 //!
 //! Their data stays queued until the connection times out, which takes many minutes. A relay therefore
 //! [takes no more](super::sizing) for them. If they still fill their service's share of the buffers, each is reset as
-//! its silence exceeds a limit, until some memory is free again. Each connection's own timer decides that, as in
+//! its silence exceeds a limit, until an eighth of it is free again. Each connection's own timer decides that, as in
 //! Linux's `tcp_out_of_resources`, so no search for the longest silence is needed.
 
 use crate::tcp::Context;
@@ -14,6 +14,8 @@ use crate::time::Instant;
 const TOLERATED_OUTAGE_US: u64 = 20_000_000;
 /// The time for a reply to the last retransmission.
 const REPLY_US: u64 = 2_000_000;
+/// The interval at which an overdue peer checks whether its buffers are needed.
+const RECHECK_US: u64 = 2_000_000;
 
 /// Returns whether a retransmission timeout has passed, or a window probe was lost, without an ACK since.
 #[inline(always)]
@@ -29,25 +31,27 @@ pub(crate) fn is_unconfirmed(tcb: &Tcb, cx: &Context<'_>) -> bool {
     is_silent(tcb) || is_quiet
 }
 
-/// Called after a timeout. Schedules the check of [`must_yield`] for when the reply is overdue.
-pub(crate) fn await_reply(tcb: &mut Tcb, cx: &Context<'_>) {
-    if let Some(due) = yields_at(tcb, cx) {
-        tcb.deadlines.liveness = tcb.deadlines.liveness.min(due);
+/// Returns when to call [`must_yield`] next, or [`NEVER`].
+pub(crate) fn next_check(tcb: &Tcb, cx: &Context<'_>) -> Instant {
+    match overdue_at(tcb, cx) {
+        Some(due) if due > cx.now => due,
+        // Other silent peers may take the buffers that have been freed.
+        Some(_) => cx.now.plus_us(RECHECK_US),
+        None => NEVER,
     }
 }
 
 /// Returns whether a connection must be reset to free its buffers.
 pub(crate) fn must_yield(tcb: &Tcb, cx: &Context<'_>) -> bool {
-    yields_at(tcb, cx).is_some_and(|due| due <= cx.now)
+    overdue_at(tcb, cx).is_some_and(|due| due <= cx.now) && {
+        let (free, limit) = cx.shared.buffers.blocks.free_and_limit(tcb.service.into());
+        free <= limit / 8
+    }
 }
 
-/// Returns when the reply to the last retransmission is overdue, if the connection is then to be reset.
-fn yields_at(tcb: &Tcb, cx: &Context<'_>) -> Option<Instant> {
+/// Returns when the reply to the last retransmission is overdue, if the silence has then exceeded its limit.
+fn overdue_at(tcb: &Tcb, cx: &Context<'_>) -> Option<Instant> {
     if !is_silent(tcb) || !tcb.state.is_synchronized() || tcb.deadlines.retransmit == NEVER {
-        return None;
-    }
-    let (free, limit) = cx.shared.buffers.blocks.free_and_limit(tcb.service.into());
-    if free > limit / 32 {
         return None;
     }
 

@@ -121,12 +121,13 @@ fn fire_retransmit_timer(tcb: &mut Tcb, cx: &mut Context<'_>) {
     } else if tcb.has(TcbFlags::SLOW_READER) {
         // The wait is not the peer's fault, so the timer only starts again.
         tcb.deadlines.retransmit = cx.now.plus_us(cx.config.tcp.max_rto_us);
-    } else if tcb.sent.count > 0 {
-        retransmission_timeout(tcb, cx);
-        silence::await_reply(tcb, cx);
     } else {
-        persist_timeout(tcb, cx);
-        silence::await_reply(tcb, cx);
+        if tcb.sent.count > 0 {
+            retransmission_timeout(tcb, cx);
+        } else {
+            persist_timeout(tcb, cx);
+        }
+        tcb.deadlines.liveness = tcb.deadlines.liveness.min(silence::next_check(tcb, cx));
     }
 }
 
@@ -285,7 +286,10 @@ fn liveness_timeout(tcb: &mut Tcb, service: &ServiceState, cx: &mut Context<'_>)
         State::Closed => {}
         _ if user_timeout_at(tcb, cx.config).is_some_and(|end| end <= cx.now) => give_up(tcb, cx),
         State::SynSent | State::SynReceived => {}
-        _ => keep_alive(tcb, cx),
+        _ => {
+            keep_alive(tcb, cx);
+            tcb.deadlines.liveness = tcb.deadlines.liveness.min(silence::next_check(tcb, cx));
+        }
     }
 }
 

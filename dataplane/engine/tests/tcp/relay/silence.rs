@@ -106,3 +106,15 @@ fn clients_that_acknowledge_probes_are_never_reset() {
     finish(&mut net, 600 * SECOND_US);
     assert_eq!(net.relay.stats().silent_evictions, 0);
 }
+
+#[test]
+fn resets_free_an_eighth_of_the_services_buffers_for_good() {
+    let mut net = vanished_downloads();
+    let full = net.relay.blocks_of(0);
+
+    for elapsed_s in [40, 30] {
+        net.run(elapsed_s * SECOND_US);
+        let used = net.relay.blocks_of(0);
+        assert!(used <= full - full / 10, "{used} of {full}");
+    }
+}
