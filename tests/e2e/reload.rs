@@ -58,7 +58,7 @@ fn reloading_services_and_files_keeps_all_connections() {
     // Give node b a configuration with a mistyped port, and then an invalid one.
     append_config(&lab, "b", &SERVICE.replace("8007", "8008"));
     let (code, text) = reload(&lab, "b");
-    assert!(code == Some(0) && text.contains("a has loaded a different configuration"), "{text}");
+    assert!(code == Some(1) && text.contains("a has loaded a different configuration"), "{text}");
     assert!(
         text.contains("- cluster.service[late].port = 8008\n+ cluster.service[late].port = 8007")
     );

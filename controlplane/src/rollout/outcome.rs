@@ -6,7 +6,7 @@ use super::goal::{Goal, is_fit_successor};
 use super::offers::Entry;
 use super::{DrainOwner, FileStamp, Offer, Rollout};
 use crate::events::Difference;
-use crate::fields::RestartStage;
+use crate::fields::{FileState, RestartStage};
 use crate::identity::NodeName;
 use crate::member::Standing;
 use crate::message::Heartbeat;
@@ -179,6 +179,11 @@ impl Cluster<'_> {
                      then run `holdfast reload` on each node"
                 ));
             }
+            if peers[index].heartbeat().is_some_and(has_pending_edit) {
+                return Err(format!(
+                    "{name} has loaded another change; give both nodes the same file, then run `holdfast reload` on each"
+                ));
+            }
             awaited.push(name.to_string());
         }
 
@@ -249,6 +254,10 @@ impl Cluster<'_> {
     fn is_running(&self, peer: &Peer) -> bool {
         !peer.is_silent(self.now_us) || peer.restart_stage(self.now_us) == RestartStage::Restarting
     }
+}
+
+fn has_pending_edit(beat: &Heartbeat) -> bool {
+    beat.offered.is_some() && beat.fields.file == FileState::Pending
 }
 
 fn drained(name: NodeName) -> String {

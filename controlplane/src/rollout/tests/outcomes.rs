@@ -41,10 +41,10 @@ fn resized(config: &str) -> Offer {
 }
 
 #[test]
-fn file_waits_for_a_running_peer_whatever_that_has_loaded() {
+fn file_waits_for_a_running_peer_unless_that_has_loaded_another_change() {
     let mut pair = formed();
     assert!(matches!(reload(&mut pair, 0, offer("second\n")), Outcome::Waiting(_)));
-    assert!(matches!(reload(&mut pair, 1, offer("third\n")), Outcome::Waiting(_)));
+    assert!(matches!(reload(&mut pair, 1, offer("third\n")), Outcome::Blocked(_)));
 
     assert_eq!(reload(&mut pair, 0, offer("third\n")), Outcome::Applying);
     assert_eq!([outcome(&pair, 0), outcome(&pair, 1)], [Outcome::InEffect, Outcome::InEffect]);
