@@ -25,7 +25,7 @@ four cases run concurrently and share each kill.
   web      upload to and download from two nginx servers with curl, and verify the files
   paced    receive a 3 s stream that nginx paces; the kill comes early in every fifth round, and late in the others
   redis    increment one key per connection, and verify the replies and the surviving values
-  differs  expect a stale standby with a multithreaded nbdkit, and with Redis clients that share a key
+  differs  expect two stale backends with a multithreaded nbdkit, and with Redis clients that share a key
   stale    verify that a stale mark survives takeovers and that only 'enable' clears it, with one group and with two
 
 The table shows the longest gap in each client's data before the kill (\"normal gap\") and after it (\"pause\"). Socket
@@ -255,18 +255,19 @@ fn differs(lab: &Lab, kind: &str) -> Vec<String> {
     };
     let earlier = events();
     let load = if kind == "redis" { Load::racing(lab) } else { Load::start(lab, kind, "active") };
-    wait_for("a difference", 30, || marks(lab, &pool).contains_key(STANDBY) || !load.is_running());
-    let mut problems = check_outcome(lab, &load, Some(STANDBY));
+    wait_for("a difference", 30, || marks(lab, &pool).len() == 2);
+    let mut problems = Vec::new();
     let status = lab.pool(&pool);
-    if status["backends"][1]["stale"] != "body"
-        || status["standby"]["causes"]["body"].as_u64() < Some(1)
-    {
+    if items(&status["backends"]).iter().any(|backend| backend["stale"] != "body") {
         problems.push(format!("expected the cause 'body', found {status}"));
     }
     let events = &events()[earlier.len()..];
-    if !matches!(events, [only] if only.contains(&format!("{pool}/{STANDBY}"))) {
-        problems.push(format!("expected one backend_stale event, found {events:?}"));
+    if events.len() != 2 {
+        problems.push(format!("expected two backend_stale events, found {events:?}"));
     }
+
+    drop(load);
+    change(lab, "enable", &pool, ACTIVE);
     restore(lab, kind);
     problems
 }

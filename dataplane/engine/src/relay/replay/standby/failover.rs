@@ -5,7 +5,7 @@
 //!
 //! | situation | dropped | when |
 //! |---|---|---|
-//! | the outputs differ | the standby | immediately |
+//! | the outputs differ | the standby, or both if they keep state | immediately |
 //! | one backend has ended, and the other has produced more | the one that ended | immediately |
 //! | one backend has ended, and the other stays open | the one that ended | after the wait |
 //! | one backend has ended, and the other ignores probes | the other one | after the wait |
@@ -22,7 +22,7 @@ use crate::connections::NONE;
 use crate::relay::RelayContext;
 use crate::relay::replay::failover::end_client;
 use crate::relay::replay::mode::Transition;
-use crate::relay::replay::standby::stale::{is_stale, is_stateful, mark_behind, mark_stale};
+use crate::relay::replay::standby::stale::{is_stale, is_stateful, mark_all, mark_behind};
 use crate::relay::replay::standby::transfer::with_sink;
 use crate::relay::replay::standby::{mirror_options, set_protection, wake};
 use crate::relay::replay::transfer::is_closed;
@@ -41,6 +41,8 @@ const PROBE_INTERVALS: u64 = 5;
 #[derive(Clone, Copy, Debug)]
 enum Verdict {
     Drop(Role, ReplayCause),
+    /// The comparison has failed. That does not show which backend is wrong.
+    Differ(ReplayCause),
     /// The relay continues or ends like an ordinary relay to this backend.
     Keep(Role),
     /// The standby cannot continue after the loss of the active backend.
@@ -73,6 +75,7 @@ impl Mirror {
         }
         while let Err(verdict) = self.advance(cx, owner) {
             match verdict {
+                Verdict::Differ(cause) => return self.resolve_difference(cx, owner, cause),
                 Verdict::Drop(role, cause) => {
                     self.drop_role(cx, owner, role, cause);
                     if role == Role::Standby {
@@ -80,16 +83,33 @@ impl Mirror {
                     }
                 }
                 Verdict::Keep(role) => return self.keep_only(cx, owner, role),
-                Verdict::Reset(reason) => {
-                    self.abort_role(cx, owner, Role::Standby);
-                    transition(cx, owner, Transition::EndStandby(self));
-                    wake(cx, owner);
-                    return end_client(cx, owner, false, reason);
-                }
+                Verdict::Reset(reason) => return self.reset(cx, owner, reason),
             }
         }
         self.fold_into(&mut cx.shared.digest);
         cx.replays.standbys.put_mirror(owner, self);
+    }
+
+    /// Stops a stateful pool, whose data only an operator can judge. Otherwise, the active backend continues if it can.
+    fn resolve_difference(mut self, cx: &mut RelayContext<'_>, client: u32, cause: ReplayCause) {
+        let pool = cx.slots.pool_of(client).unwrap_or(usize::MAX);
+        if is_stateful(cx, pool) {
+            set_protection(cx, client, Protection::Unprotected(cause));
+            mark_all(cx, pool, cause);
+        } else if !self.promoted {
+            self.drop_role(cx, client, Role::Standby, cause);
+            return self.keep_only(cx, client, Role::Active);
+        }
+        self.reset(cx, client, Why::Diverged);
+    }
+
+    fn reset(mut self, cx: &mut RelayContext<'_>, client: u32, reason: Why) {
+        for role in Role::BOTH {
+            self.abort_role(cx, client, role);
+        }
+        transition(cx, client, Transition::EndStandby(self));
+        wake(cx, client);
+        end_client(cx, client, false, reason);
     }
 
     fn advance(&mut self, cx: &mut RelayContext<'_>, client: u32) -> Result<(), Verdict> {
@@ -105,7 +125,10 @@ impl Mirror {
                 false => self.catch_up(cx, client),
             };
         }
-        if let Some(role) = [Role::Standby, Role::Active].into_iter().find(is_stale) {
+        if Role::BOTH.iter().all(is_stale) {
+            return Err(Verdict::Reset(Why::Ordered));
+        }
+        if let Some(role) = Role::BOTH.into_iter().find(is_stale) {
             return Err(Verdict::Drop(role, ReplayCause::Stale));
         }
         let options =
@@ -148,7 +171,10 @@ impl Mirror {
         }
 
         let validators = options.is_stateless;
-        let differs = |cause| Verdict::Drop(Role::Standby, cause);
+        let differs = |cause| match cause {
+            ReplayCause::Memory => Verdict::Drop(Role::Standby, cause),
+            _ => Verdict::Differ(cause),
+        };
         loop {
             let progress = with_sink(cx, client, &mut self.comparison, |comparison, sink| {
                 comparison.compare(sink, validators)
@@ -299,12 +325,9 @@ impl Mirror {
                 comparison.compare(sink, validators)?;
                 comparison.realign(sink)
             });
-            let reset = |cause| {
-                Verdict::Reset(if cause == ReplayCause::Memory {
-                    Why::Limit
-                } else {
-                    Why::Diverged
-                })
+            let reset = |cause| match cause {
+                ReplayCause::Memory => Verdict::Reset(Why::Limit),
+                _ => Verdict::Differ(cause),
             };
             if is_aligned.map_err(reset)? || !self.collect_output(cx, client, Role::Standby) {
                 break is_aligned == Ok(true);
@@ -478,13 +501,10 @@ impl Mirror {
         }
 
         if let Some(cause) = failure {
-            if self.owes_response(role, cause) {
-                let backend = self.leg(role).backend;
-                if cause == role.lost() || cause == role.stalled() {
-                    mark_behind(cx, pool, backend, cause);
-                } else {
-                    mark_stale(cx, pool, backend, cause);
-                }
+            if cause != role.lost() && cause != role.stalled() {
+                mark_all(cx, pool, cause);
+            } else if self.owes_response(role, cause) {
+                mark_behind(cx, pool, self.leg(role).backend, cause);
             }
             self.abort_role(cx, id, role);
         }

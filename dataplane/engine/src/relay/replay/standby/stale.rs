@@ -177,6 +177,13 @@ pub(super) fn mark_others(cx: &mut RelayContext<'_>, pool: usize, own: u16, caus
     others.for_each(|other| mark_stale(cx, pool, other, cause));
 }
 
+/// Marks both backends, which stops the pool until an operator has enabled one of them.
+pub(super) fn mark_all(cx: &mut RelayContext<'_>, pool: usize, cause: ReplayCause) {
+    for backend in 0..marks_in(cx.config, cx.pools, pool).count() as u16 {
+        mark_behind(cx, pool, backend, cause);
+    }
+}
+
 pub(super) fn mark_refusing(cx: &mut RelayContext<'_>, pool: usize, backend: u16) {
     if has_other_current(cx, pool, backend) {
         cx.update_staleness(pool, backend, Staleness::refused);

@@ -192,15 +192,13 @@ fn backend_that_leaves_without_responding_is_stale() {
 }
 
 #[test]
-fn different_greetings_matter_only_if_the_client_sends_data() {
-    for (options, request) in [(PLAIN, ""), (BOTH, ""), (BOTH, "x")] {
+fn different_greetings_stop_the_pool() {
+    for options in [PLAIN, BOTH] {
         let mut greeters = [serves("a", Stay), serves("b", Stay)];
         greeters.iter_mut().for_each(|script| script.awaits = 0);
-        let mut scenario = run(options, "", greeters);
-        assert_eq!(scenario.causes(), (Some(Body), vec![None, None]));
-        (scenario.client.unsent, scenario.client.then) = (request.into(), Reset);
-        scenario.run_ms(2 * WAIT_MS);
-        scenario.assert_stale(1, (request == "x").then_some(MissedWrite));
+        let scenario = run(options, "", greeters);
+        assert_eq!(scenario.causes().1, [Some(Body); 2]);
+        assert_eq!(scenario.client.end, Some(End::Reset));
         scenario.finish();
     }
 }
@@ -342,13 +340,28 @@ fn idle_timeout_closes_both_backends_and_makes_neither_stale() {
 }
 
 #[test]
-fn standby_whose_output_differs_is_dropped() {
+fn difference_in_a_stateful_pool_resets_the_client_and_marks_both_backends() {
     for active_first in [true, false] {
-        let mut scenario = run(PLAIN, "x", [serves("", Stay), serves("", Stay)]);
+        let mut scenario = run(BOTH, "x", [serves("", Stay), serves("", Stay)]);
+        let mut order = [(0, "missing"), (1, "42")];
+        order.rotate_left(active_first.into());
+        order.into_iter().for_each(|(backend, text)| scenario.send(backend, text, Stay));
+        assert_eq!(scenario.causes().1, [Some(Body); 2]);
+        assert_eq!((scenario.received(), scenario.client.end), ("", Some(End::Reset)));
+        assert!(scenario.backends.iter().all(|backend| backend.end == Some(End::Reset)));
+        scenario.finish();
+    }
+}
+
+#[test]
+fn stateless_standby_whose_output_differs_is_dropped() {
+    for active_first in [true, false] {
+        let mut scenario =
+            run(|it| it.is_stateless = true, "x", [serves("", Stay), serves("", Stay)]);
         let mut order = [(0, "abc"), (1, "aXcdef")];
         order.rotate_left(active_first.into());
         order.into_iter().for_each(|(backend, text)| scenario.send(backend, text, Stay));
-        scenario.assert_dropped(1, Body);
+        assert_eq!(scenario.causes(), (Some(Body), vec![None, None]));
         assert_eq!(scenario.backends[1].end, Some(End::Reset));
         scenario.send(0, "", Reset);
         assert_eq!((scenario.received(), scenario.client.end), ("abc", Some(End::Reset)));
@@ -462,7 +475,9 @@ fn client_that_does_not_read_costs_neither_backend() {
 
 #[test]
 fn standby_that_is_behind_when_the_client_resets_must_catch_up() {
-    for (rest, cause) in [("k", None), ("X", Some(Body)), ("", Some(StandbySlow))] {
+    for (rest, causes) in
+        [("k", [None; 2]), ("X", [Some(Body); 2]), ("", [None, Some(StandbySlow)])]
+    {
         let mut scenario = run(PLAIN, "write", [serves("ok", Stay), serves("o", Stay)]);
         scenario.client.then = Reset;
         scenario.run_ms(1_000);
@@ -471,7 +486,7 @@ fn standby_that_is_behind_when_the_client_resets_must_catch_up() {
         scenario.run_ms(WAIT_MS);
         assert_eq!(
             (scenario.causes().1, scenario.backends[1].end),
-            (vec![None, cause], Some(End::Reset))
+            (causes.into(), Some(End::Reset))
         );
         scenario.finish();
     }
@@ -529,14 +544,19 @@ fn http_rules_ignore_other_fields_and_interim_responses() {
 fn http_difference_names_the_field() {
     let stateless: fn(&mut StandbySettings) = |it| (it.is_http, it.is_stateless) = (true, true);
     let tagged = |tag| format!("HTTP/1.1 200 OK\r\nETag: \"{tag}\"\r\nContent-Length: 0\r\n\r\n");
-    for (options, active, standby, cause) in [
-        (HTTP, WHOLE.into(), WHOLE.replace("200", "500"), Status),
-        (HTTP, WHOLE.into(), WHOLE.replace('6', "7"), ContentLength),
-        (HTTP, format!("{CHUNKED}1\r\na\r\n0\r\n\r\n"), format!("{CHUNKED}2\r\nab\r\n"), Body),
-        (stateless, tagged("a"), tagged("b"), ETag),
+    for (active, standby, cause) in [
+        (WHOLE.into(), WHOLE.replace("200", "500"), Status),
+        (WHOLE.into(), WHOLE.replace('6', "7"), ContentLength),
+        (format!("{CHUNKED}1\r\na\r\n0\r\n\r\n"), format!("{CHUNKED}2\r\nab\r\n"), Body),
+        (tagged("a"), tagged("b"), ETag),
     ] {
-        let scenario = run(options, GET, [serves(&active, Stay), serves(standby, Stay)]);
+        let scenario = run(stateless, GET, [serves(&active, Stay), serves(&standby, Stay)]);
         assert_eq!((scenario.causes().0, scenario.received()), (Some(cause), &*active));
+        scenario.finish();
+
+        // The backends of a stateful pool have their own validators.
+        let scenario = run(HTTP, GET, [serves(&active, Stay), serves(&standby, Stay)]);
+        assert_eq!(scenario.causes().1, [(cause != ETag).then_some(cause); 2]);
         scenario.finish();
     }
 }
