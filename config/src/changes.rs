@@ -102,7 +102,9 @@ pub const KEYS: &[(&str, Effect, Differs)] = &[
     ("cluster.per_source", Reload, by!(cluster.sources)),
     ("cluster.service", Reload, |_, _| true),
     ("cluster.pool", Reload, |_, _| true),
-    ("node", Restart, |old, new| node_settings(old, new) != node_settings(new, old)),
+    ("node", Restart, |old, new| {
+        node_settings(old, new) != node_settings(new, old) || old.node.claim != new.node.claim
+    }),
     ("node.name", Stop, by!(node.name)),
     ("node.profile_file", Restart, |old, new| {
         old.profiles.lan.name == new.profiles.lan.name

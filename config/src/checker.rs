@@ -2,6 +2,7 @@
 
 use std::{fmt::Display, str::FromStr};
 
+use contract::credential::HIDDEN;
 use strict_toml::{MAX_MESSAGES, unit_of};
 
 use super::error::Problem;
@@ -44,6 +45,9 @@ impl Checker {
     pub fn parse<T: FromStr>(&mut self, key: &str, text: &str, expected: &str) -> Option<T> {
         let value = text.parse().ok();
         if value.is_none() {
+            // A URL can start with a user and a password.
+            let text =
+                text.rsplit_once('@').map_or(text.into(), |(_, host)| format!("{HIDDEN}@{host}"));
             self.fail(key, format!("cannot parse \"{text}\""), format!("expected {expected}"));
         }
         value

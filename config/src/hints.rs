@@ -95,6 +95,10 @@ const SERVICE: Hints = &[
         &["keepalive", "clitcpka", "tcpka"],
         "use `keepalive_s` instead; the default for relays is 300",
     ),
+    (
+        &["allow"],
+        "list the clients that may connect; to admit nobody, set `deny = [\"0.0.0.0/0\", \"::/0\"]`",
+    ),
     (&["whitelist", "acl"], "set `allow = [\"10.0.0.0/8\"]`, or use `deny`"),
     (&["check"], "move it to [[cluster.pool]]"),
     (&["balance"], "move it to [[cluster.pool]]"),
@@ -106,7 +110,7 @@ const SERVICE: Hints = &[
 
 const ROUTE: Hints = &[
     (
-        &["sni", "host", "hostname", "name", "server_names"],
+        &["sni", "host", "hostname", "name", "server_name", "server_names"],
         "set `server_name = [\"api.example.org\"]`",
     ),
     (&["backend", "use_backend", "default_backend"], "set `pool = \"NAME\"`"),

@@ -37,7 +37,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use contract::KeyRing;
+use contract::{Credential, KeyRing};
 use engine::settings::{PoolSettings, ServiceSettings, SourceLimits, TcpConfig};
 use serde::{Serialize, de::DeserializeOwned};
 use strict_toml::Lines;
@@ -52,7 +52,7 @@ pub use node::networks::{Network, Route};
 pub use node::ports::{Bond, BondMode, PortRole, PortSettings};
 pub use node::profiles::Profiles;
 pub use parts::content_manifest;
-pub use pools::backend_address::InvalidBackend;
+pub use pools::backend_address::{InvalidBackend, is_srv_name};
 pub use register::etcd::Etcd;
 pub use register::{Fence, Raft, Register};
 pub use services::tls::{ServiceTls, TlsFiles};
@@ -134,6 +134,9 @@ pub struct Cluster {
     /// The backends' host names that end with a dot in the file, so that no search domain applies.
     #[serde(skip)]
     pub absolute_names: Vec<String>,
+    /// The name servers of the pools that do not use the system's, by name.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub name_servers: BTreeMap<String, Vec<SocketAddr>>,
     #[serde(rename = "check", skip_serializing_if = "Vec::is_empty")]
     pub checks: Vec<PoolCheck>,
     /// Names of the `http` services that serve dotfiles.
@@ -215,7 +218,7 @@ pub struct Node {
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub forward_secrecy: bool,
     /// The program and arguments that make the network route the VIP to this node.
-    pub claim: Option<Vec<String>>,
+    pub claim: Option<Credential<Vec<String>>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub vip_probe: Option<bool>,
     pub check_directory: PathBuf,

@@ -3,6 +3,7 @@
 use std::{net::IpAddr, sync::Arc};
 
 use contract::Incarnation;
+use controlplane::manifest::hide_credentials;
 use controlplane::{Identity, Manifest, MemberConfig, NodeName, Offer};
 use engine::{
     buffer::BLOCK_BYTES,
@@ -11,9 +12,10 @@ use engine::{
     wire::ethernet::Mac,
 };
 use replication::Protection;
-use worker_config::{AddressConfig, ConfirmLimits, FloodLimits, Ingress, NetworkConfig};
+use worker_config::{AddressConfig, CheckKind, ConfirmLimits, FloodLimits, Ingress, NetworkConfig};
 
 use serde::Serialize;
+use serde_json::json;
 
 use super::register::Common;
 use super::{
@@ -94,7 +96,7 @@ fn shard_connections(total: u32, shards: u32) -> u32 {
 
 impl NodeConfig {
     /// Returns the manifest that nodes compare: one line per setting, keyed by its path in the file. The secret appears
-    /// only as a fingerprint.
+    /// only as a fingerprint, but the checks' credentials must be [hidden](controlplane::manifest::hide_credentials).
     pub fn manifest(&self) -> Manifest {
         let mut fixed_buffers = Vec::new();
         for service in &self.cluster.services {
@@ -105,7 +107,25 @@ impl NodeConfig {
 
         let compared =
             Compared { cluster: &self.cluster, register: self.register.common(), fixed_buffers };
-        Manifest::from_settings(&compared).expect("the configuration serializes with string keys")
+        let mut settings = json!(compared);
+        for (index, check) in self.cluster.checks.iter().enumerate() {
+            let kind = &mut settings["cluster"]["check"][index]["kind"];
+            match &check.kind {
+                CheckKind::Http { path, .. } => kind["http"]["path"] = json!(path.expose()),
+                CheckKind::Expect { send, .. } => kind["expect"]["send"] = json!(send.expose()),
+                _ => {}
+            }
+        }
+        Manifest::from_settings(&settings).expect("the configuration serializes with string keys")
+    }
+
+    /// Returns the text of the manifest for people to compare. Only the cluster's secret could reveal its credentials.
+    pub fn printable_manifest(&self) -> String {
+        let key = self.cluster.secret.derive("fingerprints of credentials");
+        let fingerprint = |line: &str| {
+            format!("(hidden {})", &blake3::keyed_hash(&key, line.as_bytes()).to_hex()[..8])
+        };
+        hide_credentials(self.manifest().text(), fingerprint)
     }
 
     /// Returns whether the log may carry TLS secrets, and therefore needs forward secrecy.

@@ -4,6 +4,7 @@
 pub mod aead;
 mod announcer;
 mod arp_budget;
+pub mod credential;
 pub mod directive;
 pub mod hop_tags;
 pub mod ids;
@@ -13,6 +14,7 @@ pub mod secret;
 
 pub use announcer::Announcer;
 pub use arp_budget::ArpBudget;
+pub use credential::Credential;
 pub use directive::{
     Directive, GateMode, LOG_VERSION, LanResponses, Majority, Mismatch, Outcomes, PeerLog,
     ProbeCounts, Report, Role, Routed, Transfer, Votes,

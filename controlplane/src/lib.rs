@@ -23,6 +23,7 @@ mod node;
 pub mod node_state;
 mod patience;
 mod peers;
+pub mod private_file;
 pub mod register;
 pub mod role_command;
 mod rollout;

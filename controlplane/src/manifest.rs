@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use contract::credential::HIDDEN;
 use serde::Serialize;
 use serde_json::Value;
 
@@ -73,7 +74,31 @@ fn flatten(path: &str, value: &Value, out: &mut String) {
     }
 }
 
-/// Returns up to 40 lines that occur in only one manifest, prefixed with `- ` (ours) or `+ ` (the peer's).
+/// Replaces each credential in the lines of a manifest, or of a file, with what `substitute` returns for its line.
+#[must_use]
+pub fn hide_credentials(text: &str, substitute: impl Fn(&str) -> String) -> String {
+    let hide = |line: &str| match credential_start(line) {
+        Some(start) => format!("{}{}\n", &line[..start], substitute(line)),
+        None => format!("{line}\n"),
+    };
+    text.lines().map(hide).collect()
+}
+
+/// Returns where a line's [`Credential`](contract::Credential) begins, if it has one.
+fn credential_start(line: &str) -> Option<usize> {
+    let (key, value) = line.split_once(" = ")?;
+    let value_start = line.len() - value.len();
+
+    // Binary data has a line for each byte.
+    match key.rsplit('.').next()?.split('[').next()? {
+        "send" | "check_send" => Some(value_start),
+        "path" | "check_path" => Some(value_start + value.find('?')? + 1),
+        _ => None,
+    }
+}
+
+/// Returns up to 40 lines that occur in only one manifest, prefixed with `- ` (ours) or `+ ` (the peer's). Credentials
+/// are hidden.
 ///
 /// The manifests are compared as sets of lines. Each line contains its full key, so order is irrelevant, and this keeps
 /// the comparison cheap for manifests of several megabytes.
@@ -89,8 +114,7 @@ pub fn difference(ours: &str, theirs: &str) -> String {
     let mut out = String::new();
     for (line, n) in changed.into_iter().take(MAX_DIFF_LINES) {
         out.push_str(if n < 0 { "- " } else { "+ " });
-        out.push_str(line);
-        out.push('\n');
+        out.push_str(&hide_credentials(line, |_| HIDDEN.into()));
     }
     if hidden > 0 {
         out.push_str(&format!("… and {hidden} more lines\n"));
@@ -128,6 +152,18 @@ mod tests {
         assert_eq!(diff, "- b = 2\n+ b = 5\n- c = 3\n+ d = 4\n");
         assert_eq!(difference("a\n", "a\n"), "");
         assert_eq!(difference("a\nb\n", "b\na\n"), "the same lines in a different order\n");
+    }
+
+    #[test]
+    fn diff_shows_that_a_credential_has_changed_but_not_its_value() {
+        let lines = |word| {
+            format!("pool[a].check_path = \"/up?token={word}\"\npool[b].kind.send[0] = {word}\n")
+        };
+        assert_eq!(
+            difference(&lines(1), &lines(2)),
+            "- pool[a].check_path = \"/up?(hidden)\n+ pool[a].check_path = \"/up?(hidden)\n\
+             - pool[b].kind.send[0] = (hidden)\n+ pool[b].kind.send[0] = (hidden)\n"
+        );
     }
 
     #[test]

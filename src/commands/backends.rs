@@ -24,7 +24,11 @@ pub fn backends(args: &BackendsArgs) -> anyhow::Result<ExitCode> {
     let client = AdminClient::new(&node_socket::choose(&args.socket)?);
     if let Some(command) = command {
         let result = client.backend_command(&command).map_err(|error| status::failure(&error))?;
-        let text = if args.json { serde_json::to_string(&result)? } else { describe(&result) };
+        let text = if args.json {
+            serde_json::to_string(&result)?
+        } else {
+            describe(&result, is_stale(&client, &result))
+        };
         writeln!(io::stdout(), "{text}")?;
         let is_complete = result.elsewhere.is_empty();
         return Ok(if is_complete { ExitCode::SUCCESS } else { exit::PROBLEM.into() });
@@ -83,11 +87,25 @@ fn backend_command(args: &BackendsArgs) -> anyhow::Result<Option<BackendCommand>
     }))
 }
 
-fn describe(command: &BackendCommand) -> String {
+/// Returns whether a backend is stale, so that a weight alone gives it no clients.
+fn is_stale(client: &AdminClient, command: &BackendCommand) -> bool {
+    let pools = client.status().map(|status| status.pools).unwrap_or_default();
+    let backends =
+        pools.iter().filter(|pool| pool.name == command.pool).flat_map(|pool| &pool.backends);
+    !command.clear_stale
+        && backends
+            .filter(|backend| backend.name == command.backend)
+            .any(|backend| backend.stale.is_some())
+}
+
+fn describe(command: &BackendCommand, is_stale: bool) -> String {
     let BackendCommand { pool, backend, weight, reset, elsewhere, .. } = command;
     let clients = match weight.unwrap_or_default() {
         0 if command.removed => "was removed and receives no new connections".to_owned(),
         0 => "receives no new connections".to_owned(),
+        weight if is_stale => format!(
+            "has weight {weight}, but is stale and receives no connections; see `holdfast backends`"
+        ),
         weight => format!("receives new connections with weight {weight}"),
     };
     let connections = if *reset { "; its connections were reset" } else { "" };
@@ -207,8 +225,18 @@ fn standby(pool: &PoolStatus) -> String {
              holdfast backends enable {pool_name}/{name}\n"
         )
     };
-    format!("standby of {pool_name}: {protected} protected, {unprotected} unprotected{causes}\n")
-        + &pool.backends.iter().filter(|it| it.stale.is_some()).map(remedy).collect::<String>()
+    let stale = Vec::from_iter(pool.backends.iter().filter(|backend| backend.stale.is_some()));
+    let remedies = if stale.len() > 1 {
+        format!(
+            "{pool_name} gets no clients, because Holdfast cannot tell which backend has the current data. Choose one, \
+             then run: holdfast backends enable {pool_name}/BACKEND\n"
+        )
+    } else {
+        stale.into_iter().map(remedy).collect()
+    };
+    format!(
+        "standby of {pool_name}: {protected} protected, {unprotected} unprotected{causes}\n{remedies}"
+    )
 }
 
 fn causes(counts: &Counters) -> String {
@@ -229,6 +257,9 @@ fn weight(backend: &BackendStatus) -> String {
 pub fn health(backend: &BackendStatus) -> String {
     if backend.removed {
         return "removed".into();
+    }
+    if backend.unused {
+        return "unused".into();
     }
     if let Some(cause) = &backend.stale {
         return format!("stale: {}", text::printable(cause));

@@ -1,7 +1,6 @@
 //! `holdfast capture`: writes a running node's packets to a pcapng file.
 
 use std::{
-    fs::File,
     io::{self, IsTerminal, Write},
     path::Path,
     process::ExitCode,
@@ -103,7 +102,7 @@ impl BlockWriter<'_> {
         let out = match &mut self.out {
             Some(out) => out,
             None if self.path == Path::new("-") => self.out.insert(Box::new(io::stdout())),
-            None => self.out.insert(Box::new(File::create(self.path)?)),
+            None => self.out.insert(Box::new(controlplane::private_file::create(self.path)?)),
         };
         self.partial.extend_from_slice(chunk);
         let complete_len = self.contents.add(&self.partial);

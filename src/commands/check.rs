@@ -52,7 +52,7 @@ pub fn check(args: &CheckArgs) -> anyhow::Result<ExitCode> {
     warnings::print(&problems);
     let tls = tls.map_err(anyhow::Error::msg)?;
     let text = if args.manifest {
-        format!("{}{}", config.manifest().text(), content_manifest(&content).text())
+        format!("{}{}", config.printable_manifest(), content_manifest(&content).text())
     } else if args.json {
         serde_json::to_string_pretty(&Plan::of(&config, &content, &tls))? + "\n"
     } else {
@@ -147,7 +147,7 @@ fn register(register: &Register) -> String {
             "no witness, etcd or fence, so both nodes become primary if they lose contact".into()
         }
         Register::Pair(Some(fence)) => {
-            format!("pair; an unresponsive peer is fenced with: {}", fence.command.join(" "))
+            format!("pair; an unresponsive peer is fenced with: {}", fence.command.program())
         }
         Register::Raft(raft) => {
             let others: Vec<String> =

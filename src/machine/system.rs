@@ -47,7 +47,7 @@ impl System {
             let directory = file.parent().unwrap_or(Path::new("/"));
             fs::create_dir_all(directory)?;
             let new = file.with_extension("new");
-            let mut handle = File::create(&new)?;
+            let mut handle = controlplane::private_file::create(&new)?;
             handle.write_all(text.as_bytes())?;
             handle.sync_all()?;
             fs::rename(&new, &file)?;

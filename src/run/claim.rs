@@ -61,7 +61,7 @@ pub fn start(config: &NodeConfig, control: WakingSender<Request>) -> io::Result<
     let work = move || {
         let variables = [("HOLDFAST_VIPS", vips.as_str()), ("HOLDFAST_NODE", node.as_str())];
         let run = |is_refresh, is_canceled: &dyn Fn() -> bool| {
-            run(&command, &variables, is_refresh, is_canceled)
+            run(command.expose(), &variables, is_refresh, is_canceled)
         };
         let report = |has_succeeded| {
             let request: Request =
@@ -120,7 +120,8 @@ fn run(
     is_refresh: bool,
     is_canceled: &dyn Fn() -> bool,
 ) -> bool {
-    let shown = command.join(" ");
+    // The arguments can contain a password.
+    let shown = command.first().map_or("", String::as_str);
     let outcome = command::run(command, variables, COMMAND_TIMEOUT, is_canceled);
     let succeeded = matches!(&outcome, Ok(Outcome::Exited(status)) if status.success());
 

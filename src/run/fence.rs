@@ -92,10 +92,10 @@ fn wait_for_turn(fence: &Fence, request: &FenceRequest, started: Instant) -> boo
 /// Runs the fence command and returns whether it reported the peer as powered off.
 fn run(fence: &Fence, peer: &str) -> bool {
     let began = Instant::now();
-    let command = fence.command.join(" ");
+    let command = fence.command.program();
     warn!(event = "fence_began", peer, command, "fence command started");
     let variables = [("HOLDFAST_FENCE_NODE", peer)];
-    let outcome = command::run(&fence.command, &variables, fence.timeout, || false);
+    let outcome = command::run(fence.command.expose(), &variables, fence.timeout, || false);
     let took_ms = began.elapsed().as_millis() as u64;
     match outcome {
         Ok(Outcome::Exited(status)) if status.success() => {
@@ -134,7 +134,12 @@ mod tests {
     use super::*;
 
     fn fence(command: Vec<String>, timeout: Duration) -> Fence {
-        Fence { command, timeout, delay: None, boot: Duration::ZERO }
+        Fence {
+            command: contract::Credential::new(command),
+            timeout,
+            delay: None,
+            boot: Duration::ZERO,
+        }
     }
 
     /// Returns how long a fence request is delayed, in milliseconds.

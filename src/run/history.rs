@@ -65,11 +65,8 @@ impl HistoryFile {
     /// Returns the stored history. A node can run without it, so a problem is only appended to `warnings`.
     pub fn read(&self, warnings: &mut Vec<String>) -> History {
         let parse = || {
-            let bytes = match fs::read(&self.path) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                    return Ok(History::default());
-                }
-                bytes => bytes?,
+            let Some(bytes) = state_directory::read(&self.path)? else {
+                return Ok(History::default());
             };
             let contents: Contents = serde_json::from_slice(&bytes)?;
             ensure!(contents.version == VERSION, "unknown version {}", contents.version);

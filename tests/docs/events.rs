@@ -13,7 +13,7 @@ address_conflict: Action: Remove the VIP from the logged host. On a direct backe
 backend_address: A backend's DNS name gained, changed or lost its address.
 backend_down: Action: See `holdfast backends` for the cause. The backend must accept connections from the nodes' own \
     addresses.
-backend_unnamed: A backend's DNS name did not resolve to a usable address, so the previous address, if any, is kept. \
+backend_unnamed: A backend's DNS name did not resolve to a usable address, so the previous address, if any, is kept. A name that no longer exists loses it after 30 s. \
     Action: Check the name, `/etc/hosts` and `/etc/resolv.conf`.
 backends_left_out: A DNS name has more addresses than the backend's `servers` setting. Action: Raise `servers`.
 backend_stale: Action: [Resynchronize it](backend-failover.md#stale-backends).
@@ -36,7 +36,6 @@ metrics: The node started listening on `metrics.listen`.
 metrics_failed: The node cannot listen on `metrics.listen`, and retries every 5 s. Action: Free the port, or add the address.
 no_backend: Action: See `holdfast backends` for the cause. Backends must be reachable and accept connections from the \
     VIP.
-no_name_server: `/etc/resolv.conf` has no name server, so 127.0.0.1 is used. Action: Add a `nameserver` line.
 no_return_route: A backend of a transparent pool is not down, but sent no reply to a client's address. This is logged at \
     most once a minute. Action: [Route its replies through a VIP](client-address.md).
 not_flooded: Action: Configure the switch for [flood mode](high-availability.md#flood-mode).

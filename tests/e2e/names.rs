@@ -113,9 +113,11 @@ fn dns_backends_change_without_affecting_clients() {
     assert!(before[..3].iter().all(|&clients| clients > 0) && before[3] == 0, "{before:?}");
 
     *records.lock().unwrap() = vec![21, 23, 24];
-    let updated = expected(&["10.77.0.21", "web.example.org", "10.77.0.23", "10.77.0.24"]);
+    let configured = expected(&["10.77.0.21", "web.example.org", "10.77.0.23", "10.77.0.24"]);
+    // The old address is listed as a removed backend while it has connections.
+    let removed = vec!["web-2 10.77.0.22:9000".to_owned()];
     wait_for("one backend to be removed and another to be added", 20, || {
-        backend_list(&lab, "a") == updated
+        backend_list(&lab, "a") == [configured.clone(), removed.clone()].concat()
     });
     connections.extend((0..12).map(|_| connect(&lab)));
     let after = clients();
@@ -129,7 +131,7 @@ fn dns_backends_change_without_affecting_clients() {
         let (code, text) = reload(&lab, node);
         assert_eq!(code, Some(0), "{text}");
     }
-    let updated = [updated, vec!["web-5 web.example.org:9000".to_owned()]].concat();
+    let updated = [configured, vec!["web-5 web.example.org:9000".to_owned()], removed].concat();
     wait_for("the additional backend slot to appear", 20, || backend_list(&lab, "b") == updated);
     connections.iter_mut().for_each(assert_echoes);
 

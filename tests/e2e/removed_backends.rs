@@ -53,6 +53,23 @@ fn removed_rows(lab: &Lab) -> Vec<String> {
     rows.map(|row| Vec::from_iter(row.split_whitespace()).join(" ")).collect()
 }
 
+#[test]
+fn command_fails_while_no_backup_can_confirm_it() {
+    let lab = Lab::up().set("LAB_EXTRA", relay(5432, "swmu", &[FIRST]));
+    lab.start_with(&[("LAB_DETECTION_MS", "10000"), ("LAB_LONE_START_MS", "100000")]);
+    let drain = || lab.try_holdfast("backends", "a", &["drain", "5432/server-0"]);
+
+    lab.run(&["freeze", "b"]);
+    let refusal = drain();
+    lab.run(&["thaw", "b"]);
+    let message = String::from_utf8_lossy(&refusal.stderr);
+    assert!(
+        !refusal.status.success() && message.contains("no backup has confirmed"),
+        "{refusal:?}"
+    );
+    assert!(drain().status.success());
+}
+
 fn stay_under_control(forward: bool) {
     let table = relay(5432, "swmu", &[FIRST])
         .replace("[[cluster.pool]]\n", &format!("[[cluster.pool]]\nforward = {forward}\n{CHECK}"))

@@ -65,7 +65,7 @@ fn standby_continues_and_the_lost_backend_is_stale_until_it_is_enabled() {
     });
     lab.run(&["kill", "b"]);
     let backend = format!("{}/{}", pool["name"].as_str().unwrap(), name_of(0));
-    lab.holdfast("backends", "a", &["undrain", &backend]);
+    assert!(lab.holdfast("backends", "a", &["undrain", &backend]).contains("but is stale"));
     assert_eq!(first_of("backends", "a")["backends"][0]["stale"], "active_lost");
     // These clients hash to several shards, and none of them may use the stale backend.
     for _ in 0..8 {

@@ -65,6 +65,8 @@ pub fn read(
     let Services { pools, checks, services, roots } = read_services(section, &context, base, check);
     let tls = tls::services(&section.services, check);
 
+    let name_servers = pools::name_servers(&section.pools, check);
+
     let cluster = Cluster {
         name,
         secret: secret?,
@@ -91,6 +93,7 @@ pub fn read(
         pools,
         checks,
         absolute_names: pools::absolute_names(&section.pools),
+        name_servers,
         dotfiles: roots.iter().filter(|root| root.dotfiles).map(|root| root.name.clone()).collect(),
         tls,
         allow_split_brain: section.allow_split_brain,

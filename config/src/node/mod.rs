@@ -8,6 +8,8 @@ pub(crate) mod profiles;
 
 use std::{collections::HashSet, path::Path};
 
+use contract::Credential;
+
 use super::addresses::{self, ADDRESS, link_key, peer_key};
 use super::checker::Checker;
 use super::schema::{NodeSection, PeerSection};
@@ -38,7 +40,7 @@ pub fn read(
     let bond = ports::bond(&lan.device.0, lan.bond.as_deref(), "node.lan", check);
     let vlan = ports::vlan(lan.vlan, &lan_device, "node.lan", check);
     let addresses = addresses::own_addresses("node.lan", &lan.address.0, check);
-    let gateways = addresses::gateways("node.lan", &lan.gateway.0, check);
+    let gateways = addresses::gateways("node.lan", &lan.gateway, check);
     let links = links(section, &lan_device, check);
     let lan = Lan {
         device: lan_device,
@@ -53,9 +55,10 @@ pub fn read(
 
     let hint =
         "expected an absolute program path and its arguments, e.g. [\"/usr/local/sbin/claim\"]";
-    let is_absolute = section.claim.first().is_none_or(|program| program.starts_with('/'));
-    check.require(is_absolute, "node.claim", format!("{:?}", section.claim), hint);
-    let claim = if section.claim.is_empty() { None } else { Some(section.claim.clone()) };
+    let claim = (!section.claim.is_empty()).then(|| Credential::new(section.claim.clone()));
+    if let Some(program) = claim.as_ref().map(Credential::program) {
+        check.require(program.starts_with('/'), "node.claim", format!("{program:?}"), hint);
+    }
 
     Some(Node {
         name,

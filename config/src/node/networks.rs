@@ -138,7 +138,7 @@ pub(crate) fn networks(
             bridge: section.bridge.clone(),
             vlan,
             addresses,
-            gateways: addresses::gateways(&key, &section.gateway.0, check)?,
+            gateways: addresses::gateways(&key, &section.gateway, check)?,
         });
     }
     Some(networks)

@@ -62,6 +62,11 @@ impl BackendAddress {
     }
 }
 
+/// Returns whether a backend's address and port come from SRV records (RFC 2782).
+pub fn is_srv_name(host: &str, port: u16) -> bool {
+    port == 0 && host.starts_with('_') && host.split('.').nth(1) == Some("_tcp")
+}
+
 fn parse_host_name(text: &str) -> Option<BackendAddress> {
     let (host, port) = match text.split_once(':') {
         None => (text, 0),

@@ -2,11 +2,13 @@
 
 use std::{collections::BTreeMap, error::Error, fmt, path::Path};
 
+use contract::Credential;
 use engine::settings::PoolSettings;
 use pem_file::PemReader;
 use serde::{Deserialize, Deserializer, de};
 use worker_config::{Authorities, Bytes, CheckKind, PoolCheck, Trust};
 
+use super::backend_address::is_srv_name;
 use super::names_of;
 use crate::checker::Checker;
 use crate::schema::PoolSection;
@@ -77,8 +79,16 @@ impl<'de> Deserialize<'de> for Payload {
 
             fn visit_seq<A: de::SeqAccess<'de>>(self, mut list: A) -> Result<Payload, A::Error> {
                 let mut bytes = Vec::new();
-                while let Some(byte) = list.next_element()? {
-                    bytes.push(byte);
+                // The usual error for a string would quote it, and it may be a password.
+                while let Some(value) = list.next_element::<serde_json::Value>()? {
+                    let number = value.as_i64().ok_or_else(|| {
+                        de::Error::custom(
+                            "a list must contain only numbers; write text as one string",
+                        )
+                    })?;
+                    bytes.push(u8::try_from(number).map_err(|_| {
+                        de::Error::custom(format!("{number} is not a byte; expected 0 to 255"))
+                    })?);
                 }
                 Ok(Payload(bytes))
             }
@@ -106,7 +116,9 @@ pub fn checks(
 /// Requires `check_port` if a backend has no port. Such a backend is reached on the port that the client connected to,
 /// but a health check has no client.
 fn require_check_port(pool: &PoolSettings, pool_check: &PoolCheck, key: &str, check: &mut Checker) {
-    let mut portless = pool.backends.iter().filter(|backend| backend.endpoint.port == 0);
+    let mut portless = pool.backends.iter().filter(|backend| {
+        backend.endpoint.port == 0 && !is_srv_name(&backend.host, backend.endpoint.port)
+    });
     if let Some(backend) = portless.find(|backend| pool_check.port_of(backend).is_none()) {
         let message = format!("missing, and backend \"{}\" has no port to check", backend.name);
         let hint =
@@ -278,7 +290,8 @@ fn http(section: &PoolSection, key: &str, tls: Option<Trust>, check: &mut Checke
 
     let path = section.check_path.as_deref().unwrap_or("/");
     let is_valid = path.starts_with('/') && is_token(path);
-    let message = format!("invalid path \"{path}\"");
+    // The query can contain a token.
+    let message = format!("invalid path \"{}\"", path.split('?').next().unwrap_or_default());
     let hint =
         "expected a path such as \"/health\"; percent-encode spaces (%20) and non-ASCII characters";
     check.require(is_valid, &format!("{key}.check_path"), message, hint);
@@ -400,5 +413,5 @@ fn expect(section: &PoolSection, key: &str, check: &mut Checker) -> CheckKind {
     );
     let is_valid = (1..=MAX_BYTES).contains(&expect.len());
     check.require(is_valid, &format!("{key}.check_expect"), message, &hint);
-    CheckKind::Expect { send: Bytes(send), expect: Bytes(expect) }
+    CheckKind::Expect { send: Credential::new(Bytes(send)), expect: Bytes(expect) }
 }

@@ -9,8 +9,8 @@ pub(crate) mod standby;
 pub(crate) mod transparent;
 
 use std::{
-    collections::{HashMap, HashSet},
-    net::IpAddr,
+    collections::{BTreeMap, HashMap, HashSet},
+    net::{IpAddr, SocketAddr},
 };
 
 use engine::{
@@ -18,7 +18,7 @@ use engine::{
     settings::{BackendConfig, Balance, PoolMode, PoolSettings, ProxyHeader, bounds},
 };
 
-use self::backend_address::BackendAddress;
+use self::backend_address::{BackendAddress, is_srv_name};
 use self::direct::Forward;
 use super::Cidr;
 use super::checker::Checker;
@@ -30,6 +30,7 @@ const MAX_PER_NAME: u32 = 64;
 const MAX_LISTED: usize = 10;
 /// This is 31 days, as in ipvsadm.
 const MAX_STICKY_S: u32 = 2_678_400;
+const DNS_PORT: u16 = 53;
 const SINGLE_WRITER: &str = "single_writer";
 
 #[derive(Debug)]
@@ -77,6 +78,28 @@ pub fn absolute_names(sections: &[PoolSection]) -> Vec<String> {
         .filter_map(|backend| backend.address.split(':').next()?.strip_suffix('.'))
         .map(str::to_ascii_lowercase)
         .collect()
+}
+
+/// Returns the name servers of the pools that have their own.
+pub fn name_servers(
+    sections: &[PoolSection],
+    check: &mut Checker,
+) -> BTreeMap<String, Vec<SocketAddr>> {
+    let mut all = BTreeMap::<_, Vec<_>>::new();
+    for (index, section) in sections.iter().enumerate() {
+        for text in &section.name_server.0 {
+            let without_port = |_| text.parse().map(|ip: IpAddr| (ip, DNS_PORT).into());
+            match text.parse().or_else(without_port) {
+                Ok(server) => all.entry(section.name.clone()).or_default().push(server),
+                Err(_) => check.fail(
+                    &format!("cluster.pool[{index}].name_server"),
+                    format!("invalid name server \"{text}\""),
+                    "expected an IP address with an optional port, e.g. \"127.0.0.1:8600\"",
+                ),
+            }
+        }
+    }
+    all
 }
 
 /// Validates all pools. `vips` is `None` if `cluster.vip` is invalid.
@@ -128,7 +151,8 @@ fn read_pool(
     pool.sources = sources(section, key, vips, check);
     pool.sources_only = section.source_only;
     pool.is_transparent = section.transparent;
-    if section.source_only && section.source.is_empty() {
+    pool.is_checked = section.check.is_some();
+    if section.source_only && section.source.0.is_empty() {
         check.fail(&format!("{key}.source_only"), "needs source addresses", "list VIPs in source");
     }
 
@@ -322,6 +346,11 @@ fn address(
         format!("\"{text}\" is a single address, but servers = {}", backend.servers.unwrap_or(1));
     let hint = "use a host name that resolves to several addresses, or remove servers";
     check.require(!(several && address.host.is_empty()), &key, message, hint);
+    if is_srv_name(&address.host, address.port) {
+        let message = "a transparent pool cannot use SRV records";
+        check.require(!pool.transparent, &key, message, "use a host name with a port");
+        return Some(address);
+    }
     let check_needs_port = pool.check.is_some() && pool.check_port.or(backend.check_port).is_none();
     let message = format!("\"{text}\" has no port for the health check");
     let hint = "add a port, or set check_port in the pool";
@@ -363,7 +392,7 @@ fn sources(
     let Some(vips) = vips else { return Vec::new() };
     let key = format!("{key}.source");
     let mut sources: Vec<Addr> = Vec::new();
-    for text in &section.source {
+    for text in &section.source.0 {
         let address = text.parse::<IpAddr>().ok();
         let vip = vips.iter().find(|vip| Some(vip.address) == address);
         let message = format!("\"{text}\" is not a VIP");

@@ -74,6 +74,12 @@ pub fn read(section: &PoolSection, key: &str, check: &mut Checker) -> Option<Rep
         check.require(replay.is_http, &key, "has no effect without HTTP replay", hint);
         replay.compares_validators = compares;
     }
+    if let Some(resumes) = section.replay_ranges {
+        let key = format!("{key}.replay_ranges");
+        let hint = "add replay = true, or remove replay_ranges";
+        check.require(replay.is_http, &key, "has no effect without HTTP replay", hint);
+        replay.resumes_ranges = resumes;
+    }
     if let Some(ms) = section.replay_pause_ms {
         let key = format!("{key}.replay_pause_ms");
         let hint = "add replay = true, or remove replay_pause_ms";

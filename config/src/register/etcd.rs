@@ -211,6 +211,15 @@ mod tests {
     }
 
     #[test]
+    fn password_in_a_url_is_not_printed() {
+        let mut check = Checker::default();
+        assert!(
+            check.parse::<Endpoint>("key", "http://root:hunter2@192.0.2.9:2379", "a URL").is_none()
+        );
+        assert!(!format!("{:?}", check.problems).contains("hunter2"));
+    }
+
+    #[test]
     fn password_comes_from_a_file() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("password");
@@ -218,7 +227,7 @@ mod tests {
         let base = "endpoints = [\"http://e:1\"]\nuser = \"lab\"";
         let text = format!("{base}\npassword_file = \"{}\"", file.display());
         let login = with_register(&text).unwrap().login.unwrap();
-        assert_eq!((login.user.as_str(), login.password.as_str()), ("lab", "secret"));
+        assert_eq!((login.user.as_str(), login.password.expose().as_str()), ("lab", "secret"));
         assert!(!format!("{login:?}").contains("secret"));
         let message = with_register(base).unwrap_err();
         assert!(message.contains("register.password_file: is missing"), "{message}");

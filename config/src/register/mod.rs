@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use contract::Credential;
 use serde::Serialize;
 
 use self::etcd::Etcd;
@@ -42,7 +43,7 @@ pub struct Raft {
 /// A command that powers off the peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fence {
-    pub command: Vec<String>,
+    pub command: Credential<Vec<String>>,
     pub timeout: Duration,
     /// Delay before running the command. If `None`, it depends on the nodes' ranks.
     pub delay: Option<Duration>,
@@ -202,7 +203,7 @@ fn fence(section: &RegisterSection, check: &mut Checker) -> Option<Fence> {
     check.require(program.starts_with('/'), "register.fence", message, hint);
     let time = |ms: u32| Duration::from_millis(ms.into());
     let (timeout, delay, boot) = (time(timeout_ms), delay_ms.map(time), time(boot_ms));
-    Some(Fence { command: section.fence.clone(), timeout, delay, boot })
+    Some(Fence { command: Credential::new(section.fence.clone()), timeout, delay, boot })
 }
 
 /// Validates the Raft voters from the point of view of voter `me`.
@@ -259,7 +260,7 @@ mod tests {
     fn fence_has_a_command_and_a_timeout() {
         let text = "fence = [\"/sbin/off\", \"b\"]\nfence_timeout_ms = 500";
         let Register::Pair(Some(fence)) = with_register(text).unwrap() else { panic!("fence") };
-        assert_eq!(fence.command, ["/sbin/off", "b"]);
+        assert_eq!(*fence.command.expose(), ["/sbin/off", "b"]);
         assert_eq!(fence.timeout, Duration::from_millis(500));
         assert_eq!((fence.delay, fence.boot), (None, Duration::ZERO));
         let message = with_register("fence = [\"off\"]").unwrap_err();

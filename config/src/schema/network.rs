@@ -19,7 +19,7 @@ pub struct LanSection {
     /// Default gateway, one per IP version; may be link-local. Without a gateway, replies go to the sender's MAC
     /// address, which a new primary does not know. Default: none.
     #[serde(default)]
-    pub gateway: OneOrMore<String>,
+    pub gateway: Vec<String>,
 }
 
 /// `[[node.network]]`: a [further network](networks.md), as a VLAN or on another port. A node can have seven. If
@@ -45,7 +45,7 @@ pub struct NetworkSection {
     /// [Router](networks.md#gateways-and-routes) for the replies of this network's VIPs to other networks, one per IP
     /// version. Default: none.
     #[serde(default)]
-    pub gateway: OneOrMore<String>,
+    pub gateway: Vec<String>,
 }
 
 /// `[[node.route]]`: a [static route](networks.md#gateways-and-routes). A node can have 64.

@@ -15,7 +15,7 @@ pub struct PoolSection {
     /// Source VIPs for backend connections, used when the VIP that the client connected to has no free port or is the
     /// wrong IP version. Default: all; none for direct pools.
     #[serde(default)]
-    pub source: Vec<String>,
+    pub source: OneOrMore<String>,
     /// Whether backend connections use only `source`, as backends on [another network](networks.md#two-networks) need.
     /// Default: false.
     #[serde(default)]
@@ -55,6 +55,9 @@ pub struct PoolSection {
     pub replay_kib: Option<u32>,
     /// Whether a replayed response's `ETag` or `Last-Modified` must match. Default: true.
     pub replay_validators: Option<bool>,
+    /// Whether replay [trusts an equal `ETag` or `Last-Modified`](backend-failover.md#response-comparison), and requests
+    /// only the missing range. Default: false.
+    pub replay_ranges: Option<bool>,
     /// Time allowed for the next backend to resend what the client already has, 1000 to 3600000 ms. Default: 5000.
     pub replay_pause_ms: Option<u32>,
     /// [Hot standby](backend-failover.md#hot-standby): `false`, `true` (or `"plain"`) to compare responses byte for
@@ -76,8 +79,12 @@ pub struct PoolSection {
     pub max_connections: Option<u32>,
     /// Maximum time in the queue, 0 (refuse immediately) to 600000 ms. Default: 10000.
     pub queue_ms: Option<u32>,
-    /// How long a recovered backend gets a reduced share of new connections, 0 to 3600 s. Default: 0.
+    /// How long a backend that has become available gets a reduced share of new connections, 0 to 3600 s. Default: 0.
     pub slow_start_s: Option<u32>,
+    /// [Name servers](load-balancing.md#backends-by-dns-name) for the backends' names, each an IP address with an optional
+    /// port. Default: those in `/etc/resolv.conf`.
+    #[serde(default)]
+    pub name_server: OneOrMore<String>,
     #[serde(default, rename = "backend")]
     pub backends: Vec<BackendSection>,
     /// Type of [health check](health-checks.md). A backend's first result applies immediately, except on
@@ -127,7 +134,8 @@ pub struct PoolSection {
 pub struct BackendSection {
     /// Backend name. Required.
     pub name: String,
-    /// IP address or host name, with an optional port. Without a port, the client's destination port is used. Required.
+    /// IP address or host name, with an optional port. Without a port, the client's destination port is used. A name such as
+    /// `_web._tcp.example.org` without a port refers to SRV records. Required.
     pub address: String,
     /// Relative share of new connections, 0 (none) to 256. Default: 1.
     pub weight: Option<i64>,

@@ -14,11 +14,12 @@ pub struct ServiceSection {
     /// Service type: [`relay`](load-balancing.md), or the built-in `http`, `echo`, `discard` or `stream`. Required.
     pub kind: String,
     /// TCP port, range or list, such as `[21, "50000-50100"]`. Required.
-    pub port: OneOrMore<Ports>,
+    pub port: Vec<Ports>,
     /// VIPs to listen on, without prefix lengths. Services on different VIPs can share a port. Default: all.
     #[serde(default)]
     pub vip: OneOrMore<String>,
-    /// Directory to serve, read at startup and on reload. File names that cannot appear in a URL, and links that are
+    /// Directory to serve, read at startup and on reload. Files that not every user may read,
+    /// file names that cannot appear in a URL, and links that are
     /// broken or point outside the directory, are skipped with a warning. Required for `http`.
     pub root: Option<String>,
     /// Length of a `stream`: `endless`, or `requested` if the client sends a byte count and a newline. Default:
@@ -80,10 +81,10 @@ pub struct ServiceSection {
     pub allow: OneOrMore<String>,
     /// Addresses and networks that may not connect. Overrides `allow`. Default: none.
     #[serde(default)]
-    pub deny: OneOrMore<String>,
+    pub deny: Vec<String>,
     /// Addresses and networks of proxies that must send a PROXY header to this `relay`. Default: none.
     #[serde(default)]
-    pub proxy_from: OneOrMore<String>,
+    pub proxy_from: Vec<String>,
     /// PEM file with a certificate chain, or a list of them. Enables [TLS termination](tls.md). The paths and contents
     /// of certificate and key files may differ between nodes. The first TLS service
     /// [needs a restart](tls.md#add-a-tls-service). Default: none.
@@ -96,7 +97,7 @@ pub struct ServiceSection {
     pub tls_min_version: Option<String>,
     /// Application protocols (ALPN) to accept, in order of preference. Default: `http/1.1` and `http/1.0` for `http`,
     /// otherwise none.
-    pub tls_alpn: Option<OneOrMore<String>>,
+    pub tls_alpn: Option<Vec<String>>,
     /// PEM file with the CAs for mandatory [client certificates](tls.md#client-certificates). Default: none.
     pub tls_client_ca_file: Option<String>,
     /// PEM file with the CAs' [revocation lists](tls.md#revocation). Default: none.

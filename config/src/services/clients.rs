@@ -30,8 +30,8 @@ pub fn clients(
     };
     Clients {
         allow: networks("allow", &section.allow.0),
-        deny: networks("deny", &section.deny.0),
-        proxy_from: networks("proxy_from", &section.proxy_from.0),
+        deny: networks("deny", &section.deny),
+        proxy_from: networks("proxy_from", &section.proxy_from),
         routes: routes(&section.routes, key, pools, check),
         routes_only: !section.routes.is_empty() && section.pool.is_none(),
         log: section.log_connections != LogConnections::None,
@@ -50,8 +50,6 @@ fn routes(
     for (index, section) in sections.iter().enumerate() {
         let key = format!("{key}.route[{index}]");
         let names = &section.server_name.0;
-        let hint = "expected e.g. server_name = [\"api.example.org\", \"*.shop.example.org\"]";
-        check.require(!names.is_empty(), &format!("{key}.server_name"), "missing", hint);
         let mut server_names: Vec<String> = Vec::new();
         for name in names {
             let name = name.to_ascii_lowercase();
@@ -105,7 +103,7 @@ pub fn relay(
         check.fail(&key, "missing", "a relay needs the name of a [[cluster.pool]]");
         return ServiceKind::Relay { pool: 0 };
     };
-    let inspects_payload = !(section.routes.is_empty() && section.proxy_from.0.is_empty());
+    let inspects_payload = !(section.routes.is_empty() && section.proxy_from.is_empty());
     let names = section.routes.iter().map(|route| &route.pool).chain([name]);
     let forwards = |name: &String| pools.get(name).is_some_and(|pool| !pool.can_relay());
     let message = "route and proxy_from need relayed connections, but a direct pool has no source address for them";

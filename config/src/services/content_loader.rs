@@ -6,6 +6,7 @@ use std::{
     fs::{self, File},
     io::{self, Read as _},
     num::NonZero,
+    os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
     sync::atomic::{AtomicUsize, Ordering},
     thread,
@@ -48,6 +49,15 @@ pub enum Skipped {
         "{path:?} is not served: its name is not UTF-8 or contains control characters; rename it"
     )]
     Name { path: PathBuf },
+    /// The node runs as root, and must not pass on what a web server's own user could not read.
+    #[error(
+        "{path:?} is not served: other users cannot read it; to publish it, run `chmod o+rX` on {private:?}"
+    )]
+    Private {
+        path: PathBuf,
+        /// The entry itself, or the target of a symbolic link, or a directory above that.
+        private: PathBuf,
+    },
     /// A device, pipe or socket.
     #[error("{path:?} is not served: it is neither a regular file nor a directory")]
     Kind { path: PathBuf },
@@ -134,6 +144,12 @@ fn has_dotfile(url_path: &str) -> bool {
     well_known.unwrap_or(url_path).contains("/.")
 }
 
+/// Returns whether other users lack the permission to read a file, or to enter a directory.
+fn is_private(kind: &fs::Metadata) -> bool {
+    let needed = if kind.is_dir() { 0o001 } else { 0o004 };
+    kind.mode() & needed == 0
+}
+
 struct Walk<'a, 'f> {
     root: &'a ContentRoot,
     /// The canonical path of the root directory.
@@ -180,12 +196,16 @@ impl Walk<'_, '_> {
 
         // Unlike `file_type`, this describes the target of a symbolic link.
         let kind = fs::metadata(&path).map_err(|error| read_error(&path, error))?;
-        if kind.is_dir() {
-            return self.directory(&path, &format!("{url_path}{name}/"));
-        }
-        if !kind.is_file() {
+        if !kind.is_dir() && !kind.is_file() {
             self.skipped.push(Skipped::Kind { path });
             return Ok(());
+        }
+        if is_private(&kind) {
+            self.skipped.push(Skipped::Private { private: path.clone(), path });
+            return Ok(());
+        }
+        if kind.is_dir() {
+            return self.directory(&path, &format!("{url_path}{name}/"));
         }
 
         if self.found.len() == MAX_FILES {
@@ -195,10 +215,15 @@ impl Walk<'_, '_> {
         Ok(())
     }
 
-    /// Returns why a symbolic link must not be followed, or `None` if its target is in the root.
+    /// Returns why a symbolic link must not be followed, or `None` if its target is served anyway.
     fn reason_to_skip_link(&self, link: &Path) -> Result<Option<Skipped>, LoadError> {
         let reason = match fs::canonicalize(link) {
-            Ok(target) if target.starts_with(self.real) => return Ok(None),
+            Ok(target) if target.starts_with(self.real) => {
+                let mut below_root = target.ancestors().take_while(|path| *path != self.real);
+                let is_hidden = |path: &&Path| path.metadata().is_ok_and(|kind| is_private(&kind));
+                let Some(private) = below_root.find(is_hidden) else { return Ok(None) };
+                Skipped::Private { path: link.into(), private: private.into() }
+            }
             Ok(target) => {
                 Skipped::Outside { path: link.into(), target, root: self.root.folder.clone() }
             }
@@ -265,7 +290,7 @@ fn read_error(path: &Path, source: io::Error) -> LoadError {
 mod tests {
     use std::ffi::OsStr;
     use std::os::unix::ffi::OsStrExt;
-    use std::os::unix::fs::symlink;
+    use std::os::unix::fs::{PermissionsExt, symlink};
     use std::os::unix::net::UnixListener;
 
     use super::*;
@@ -366,6 +391,26 @@ mod tests {
             "{messages:?}"
         );
         assert!(!messages.concat().contains(char::is_control), "{messages:?}");
+    }
+
+    #[test]
+    fn private_files_are_not_served_by_any_path() {
+        let directory = tempfile::tempdir().unwrap();
+        let at = |name: &str| directory.path().join(name);
+        fs::create_dir(at("closed")).unwrap();
+        for (name, mode) in [("page", 0o444), ("dump", 0o640), ("closed/key", 0o644)] {
+            fs::write(at(name), "text").unwrap();
+            fs::set_permissions(at(name), PermissionsExt::from_mode(mode)).unwrap();
+        }
+        fs::set_permissions(at("closed"), PermissionsExt::from_mode(0o750)).unwrap();
+        symlink("dump", at("to-dump")).unwrap();
+        symlink("closed/key", at("to-key")).unwrap();
+
+        let mut skipped = Vec::new();
+        let content = super::load(&[root(directory.path())], |entry| skipped.push(entry)).unwrap();
+        assert_eq!(paths(&content), ["/page"]);
+        assert_eq!(skipped.len(), 4);
+        assert!(skipped.iter().all(|entry| matches!(entry, Skipped::Private { .. })));
     }
 
     #[test]

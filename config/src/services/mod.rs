@@ -98,9 +98,9 @@ fn listener(
     let name = check.name(&format!("{key}.name"), &section.name);
     let hint = "expected 1 to 65535, e.g. port = 5432, port = \"50000-50100\" or port = [80, 443]";
     let port_key = format!("{key}.port");
-    check.require(!section.port.0.is_empty(), &port_key, "is empty", hint);
+    check.require(!section.port.is_empty(), &port_key, "is empty", hint);
     let mut ports: Vec<PortRange> = Vec::new();
-    for Ports(text) in &section.port.0 {
+    for Ports(text) in &section.port {
         let range = text.parse::<PortRange>().ok();
         check.require(range.is_some(), &port_key, format!("invalid port \"{text}\""), hint);
         ports.extend(range);
@@ -170,7 +170,7 @@ pub fn format_listeners(service: &ServiceSettings) -> String {
 /// Returns whether a service normally forwards its clients instead of relaying them.
 pub fn forwards(section: &ServiceSection, pools: &PoolIndex<'_>) -> bool {
     let pool = section.pool.as_ref().and_then(|name| pools.get(name));
-    let inspects_payload = !(section.routes.is_empty() && section.proxy_from.0.is_empty());
+    let inspects_payload = !(section.routes.is_empty() && section.proxy_from.is_empty());
     pool.is_some_and(|pool| pool.forwards()) && !inspects_payload
 }
 
@@ -227,7 +227,7 @@ fn reject_unused_keys(section: &ServiceSection, key: &str, check: &mut Checker) 
         ("rate_bps", "stream", section.rate_bps.is_some()),
         ("seed", "stream", section.seed.is_some()),
         ("pool", "relay", section.pool.is_some()),
-        ("proxy_from", "relay", !section.proxy_from.0.is_empty()),
+        ("proxy_from", "relay", !section.proxy_from.is_empty()),
         ("route", "relay", !section.routes.is_empty()),
     ];
     // An unknown kind is reported separately.

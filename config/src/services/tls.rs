@@ -125,7 +125,7 @@ fn settings(section: &ServiceSection, key: &str, check: &mut Checker) -> Service
     let word = section.tls_min_version.as_deref().unwrap_or("1.2");
     let min_version = check.choice(&format!("{key}.tls_min_version"), word, &versions);
     let alpn = match &section.tls_alpn {
-        Some(protocols) => protocols.0.clone(),
+        Some(protocols) => protocols.clone(),
         None if section.kind == "http" => vec!["http/1.1".into(), "http/1.0".into()],
         None => Vec::new(),
     };

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use engine::addr::Endpoint;
 use engine::settings::PoolSettings;
-use worker_config::{Bytes, CheckKind, Trust};
+use worker_config::{CheckKind, Trust};
 
 use super::super::checker::Checker;
 use super::super::schema::PoolSection;
@@ -159,13 +159,14 @@ fn payload_is_a_byte_list_or_utf8_string() {
     let expect = |send: &str| {
         let keys = format!("check = \"expect\"\ncheck_send = {send}\ncheck_expect = \"a\"");
         checked(&keys).map(|mut config| match config.cluster.checks.remove(0).kind {
-            CheckKind::Expect { send: Bytes(send), .. } => send,
+            CheckKind::Expect { send, .. } => send.expose().0.clone(),
             other => panic!("{other:?}"),
         })
     };
     assert_eq!(expect("[0x30, 0x80, 255]").unwrap(), [0x30, 0x80, 0xff]);
     assert_eq!(expect(r#""\u0080é""#).unwrap(), "\u{80}é".as_bytes());
     assert_rejected(expect("[256]"), &["check_send", "256", "255"]);
+    assert!(!expect("['AUTH hunter2']").unwrap_err().to_string().contains("hunter2"));
     assert_rejected(expect("7"), &["check_send", "a list of bytes such as [0x30, 0x0c]"]);
 }
 
@@ -235,4 +236,22 @@ fn backends_without_a_port_require_check_port() {
     let missing = problems("check = \"connect\"");
     assert_eq!((missing.len(), &*missing[0].key), (1, "cluster.pool[0].check_port"));
     assert_contains(&missing[0].message, &["\"pg1\" has no port"]);
+}
+
+#[test]
+fn credentials_are_compared_but_never_printed() {
+    for keys in [
+        "check = 'expect'\ncheck_send = 'AUTH WORD'\ncheck_expect = 'OK'",
+        "check = 'http'\ncheck_path = '/health?token=WORD'",
+    ] {
+        let [old, new] =
+            ["hunter2", "hunter3"].map(|word| checked(&keys.replace("WORD", word)).unwrap());
+        assert_ne!(old.manifest().digest(), new.manifest().digest());
+        assert_ne!(old.printable_manifest(), new.printable_manifest());
+
+        let edits = crate::changes::edits(&old, &new, &crate::changes::between(&old, &new));
+        for text in [edits, old.printable_manifest(), format!("{old:?}")] {
+            assert!(text.contains("(hidden") && !text.contains("hunter"), "{text}");
+        }
+    }
 }

@@ -241,3 +241,12 @@ fn proxies_in_front_of_a_forwarding_pool_are_relayed() {
         |last| config.forwards_to(relay as u16, std::net::Ipv4Addr::new(10, 77, 0, last).into());
     assert_eq!((pool(9), pool(10)), (None, Some(0)));
 }
+
+#[test]
+fn empty_list_is_rejected_unless_it_means_the_same_as_a_missing_key() {
+    let backend = backend_table("pg1", "10.0.5.11:5432", "");
+    let error = with_relay("allow = []", &backend).unwrap_err().to_string();
+    assert!(error.contains("allow") && error.contains("the list is empty"), "{error}");
+    assert!(with_relay("", &format!("source = []\n{backend}")).is_err());
+    assert!(with_relay("deny = []\nproxy_from = []", &backend).is_ok());
+}

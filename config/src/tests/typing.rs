@@ -176,7 +176,7 @@ const SERVICE_KEYS: &[Replacement] = &[
 const ROUTES: &[Replacement] = &[
     (
         "route = [{ server_name = [], pool = \"pg\" }]",
-        Rejected(&["server_name", "missing", "api.example.org"]),
+        Rejected(&["server_name", "empty", "api.example.org"]),
     ),
     (
         "route = { server_name = \"*\", pool = \"pg\" }",

@@ -240,6 +240,11 @@ impl<'de> Deserializer<'de> for Node<'_, '_> {
         name: &'static str,
         visitor: V,
     ) -> Result<V::Value, Error> {
+        if name == one_or_more::NAME
+            && self.value.get_ref().as_array().is_some_and(|list| list.is_empty())
+        {
+            self.reject("the list is empty; expected at least one value");
+        }
         match name {
             // Options such as a device's `role=server,socket=PATH` are a single value.
             one_or_more::NAME

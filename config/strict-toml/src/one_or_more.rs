@@ -1,4 +1,7 @@
 //! Support for keys that accept either a single value or a list.
+//!
+//! The list must not be empty, because that could not be told from a missing key, whose default is often "all". Use a
+//! `Vec` for a key whose default is "none".
 
 use std::fmt;
 use std::marker::PhantomData;

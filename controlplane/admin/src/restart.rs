@@ -5,11 +5,11 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use controlplane::private_file;
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::{Errno, FdFlags, fcntl_setfd};
 
@@ -26,7 +26,7 @@ fn lock_path(socket: &Path) -> PathBuf {
 /// Starts a restart. The next process inherits the returned file, and must call [`finish`].
 pub fn begin(socket: &Path) -> io::Result<File> {
     finish(socket);
-    let file = File::options().write(true).create_new(true).mode(0o600).open(lock_path(socket))?;
+    let file = private_file::open(&lock_path(socket), File::options().create_new(true))?;
     flock(&file, FlockOperation::LockExclusive)?;
     fcntl_setfd(&file, FdFlags::empty())?;
     Ok(file)

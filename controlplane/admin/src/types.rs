@@ -294,7 +294,10 @@ pub struct BackendStatus {
     /// Whether the backend is the single writer of its pool.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub writer: bool,
-    /// Whether a reload has removed the backend. It is listed while it has connections, with no other
+    /// Whether the backend has no address, because its host name has fewer addresses than `servers`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unused: bool,
+    /// Whether a reload or DNS has removed the backend. It is listed while it has connections, with no other
     /// counters. A configured backend may have the same name.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub removed: bool,

@@ -1,11 +1,11 @@
 //! An HTTP client for etcd. Every request has a timeout.
 
 use std::error::Error as _;
-use std::fmt;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use contract::Credential;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::{Bytes, Incoming};
 use hyper::client::conn::http1::{self, SendRequest};
@@ -26,16 +26,10 @@ use crate::tls::{Tls, TlsError};
 /// Maximum size of a response body. A view takes only a few hundred bytes.
 const MAX_RESPONSE_BYTES: usize = 256 * 1024;
 
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Login {
     pub user: String,
-    pub password: String,
-}
-
-impl fmt::Debug for Login {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Login").field("user", &self.user).finish_non_exhaustive()
-    }
+    pub password: Credential<String>,
 }
 
 #[derive(Debug)]
@@ -157,7 +151,7 @@ impl Client {
 
     async fn post(&mut self, path: &str, body: String) -> Result<Response<Incoming>, ClientError> {
         if let (Some(login), None) = (&self.config.login, &self.token) {
-            let (path, body) = gateway::login(&login.user, &login.password);
+            let (path, body) = gateway::login(&login.user, login.password.expose());
             let token = gateway::token(&read_body(self.send(path, body).await?).await?)?;
             self.token = Some(token);
         }

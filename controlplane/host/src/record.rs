@@ -12,6 +12,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
+use controlplane::private_file;
 use serde::{Deserialize, Serialize};
 
 use crate::Plan;
@@ -95,7 +96,8 @@ impl Files {
     }
 
     pub fn store(&self, changes: &Changes) -> io::Result<()> {
-        fs::write(self.directory.join("new"), serde_json::to_vec(changes)?)?;
+        private_file::create(&self.directory.join("new"))?
+            .write_all(&serde_json::to_vec(changes)?)?;
         fs::rename(self.directory.join("new"), self.directory.join("changes"))
     }
 }
@@ -121,7 +123,8 @@ pub fn register(plan: &Plan) -> anyhow::Result<File> {
     while Instant::now() < deadline {
         let files = Files::lock()?;
         fs::create_dir_all(&files.directory)?;
-        let mut file = File::options().create(true).append(true).open(files.of_node(plan))?;
+        let mut file =
+            private_file::open(&files.of_node(plan), File::options().create(true).append(true))?;
         if file.try_lock().is_ok() {
             file.set_len(0)?;
             file.write_all(&serde_json::to_vec(plan)?)?;

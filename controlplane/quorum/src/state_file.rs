@@ -4,11 +4,12 @@
 //! file is allocated at its full size, so writes still succeed if the disk fills up later. The slot format is
 //! little-endian: the magic, a sequence number (u64), the length (u32), the state, and a BLAKE3 hash of all of these.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
+use controlplane::private_file;
 use rustix::fs::{FlockOperation, flock};
 use thiserror::Error;
 
@@ -61,8 +62,7 @@ impl StateFile {
             fs::create_dir_all(directory)?;
             // Write to a temporary name first, so that a crash cannot leave a partial file.
             let temp_path = directory.join(format!("{NAME}.new"));
-            let file =
-                OpenOptions::new().write(true).create(true).truncate(true).open(&temp_path)?;
+            let file = private_file::create(&temp_path)?;
             file.write_all_at(&vec![0; 2 * SLOT_BYTES], 0)?;
             let mut state = StateFile { file, sequence: 0 };
             state.save(data)?;
@@ -81,7 +81,7 @@ impl StateFile {
     pub fn open(directory: &Path) -> Result<(StateFile, Vec<u8>), StateError> {
         let path = directory.join(NAME);
         let io_error = |source| StateError::Io { path: path.clone(), source };
-        let file = match OpenOptions::new().read(true).write(true).open(&path) {
+        let file = match private_file::open(&path, File::options().read(true)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 return Err(StateError::Missing(path));
             }

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::pool::{FIRST_REMOVED, MAX_REMOVED, Pool};
+use crate::pool::{FIRST_REMOVED, MAX_REMOVED, Pool, is_removed};
 use crate::retired::Files;
 use crate::settings::{BackendConfig, PoolSettings, ServiceKind, ServiceSettings, Settings};
 
@@ -92,6 +92,24 @@ impl PoolMap {
             Some(PoolMatch { index, backends, removed: BTreeMap::new() })
         });
         PoolMap(pools.collect())
+    }
+
+    /// Returns a map that changes nothing but the `moved` backends of one pool.
+    pub fn moving(pools: &[Pool], pool: usize, moved: BTreeMap<u16, u16>) -> PoolMap {
+        let unchanged = |(index, pool): (usize, &Pool)| {
+            let indices = || pool.connections().map(|(backend, _)| backend);
+            let backends = indices().filter(|backend| !is_removed(*backend)).map(Some).collect();
+            let removed = indices().filter(|backend| is_removed(*backend));
+            PoolMatch { index, backends, removed: removed.map(|index| (index, index)).collect() }
+        };
+        let mut matches: Vec<_> = pools.iter().enumerate().map(unchanged).collect();
+
+        let own = &mut matches[pool];
+        for backend in moved.keys().filter(|backend| !is_removed(**backend)) {
+            own.backends[usize::from(*backend)] = None;
+        }
+        own.removed = moved;
+        PoolMap(matches.into_iter().map(Some).collect())
     }
 
     /// Adds the `used` backends, given by their old pool and backend indices, that are missing from

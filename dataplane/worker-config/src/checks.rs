@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use contract::Credential;
 use engine::settings::BackendConfig;
 use serde::{Serialize, Serializer};
 
@@ -73,7 +74,8 @@ pub enum CheckKind {
     /// The backend must respond to an HTTP request with an accepted status code.
     Http {
         method: String,
-        path: String,
+        /// Its query can contain a token.
+        path: Credential<String>,
         /// The value of the `Host` header. Defaults to the backend's address.
         host: Option<String>,
         /// The accepted status codes, as inclusive ranges.
@@ -89,7 +91,7 @@ pub enum CheckKind {
     },
     /// The response must contain a given byte string.
     Expect {
-        send: Bytes,
+        send: Credential<Bytes>,
         /// The bytes that the response must contain.
         expect: Bytes,
     },

@@ -61,6 +61,9 @@ pub enum Query {
     Misfit(Arc<LoadedSettings>, Sender<Option<Misfit>>),
     /// An operator command for a relay backend. The response is true if the worker is active and will execute it.
     Backend(BackendUpdate, Sender<bool>),
+    /// Asks the main worker to check the address that a backend, given by pool and index, gets next. The response is the
+    /// result so far.
+    Candidate((u16, u16), Endpoint, Sender<Option<bool>>),
     /// Like [`Query::Backend`], for a backend that a reload has removed.
     RemovedBackend(Arc<RemovedCommand>, Sender<bool>),
     /// Declares a backend, given by pool and index, up to date. The response is the value that the shards will reach,
@@ -293,6 +296,10 @@ pub struct Summary {
     pub sessions_open: usize,
     /// The time since which the oldest unconfirmed batch has been waiting for a peer's confirmation.
     pub unconfirmed_since_us: Option<u64>,
+    /// On a primary, the log position that covers the state of `shards`.
+    pub logged: u64,
+    /// On a primary, the log position up to which no takeover can undo that state.
+    pub committed: u64,
     pub shards: Vec<ShardSummary>,
     /// Number of known neighbors on the service LAN.
     pub neighbors: usize,

@@ -149,6 +149,9 @@ pub(super) fn settings(machine: &Machine, group: u8) -> Arc<Settings> {
     for service in &mut builder.services {
         service.tls = machine.tls.ports.contains(&service.port).then_some(tls);
     }
+    for check in &machine.checks {
+        builder.pools[usize::from(check.pool)].is_checked = true;
+    }
     machine.resize(&mut builder);
     builder.build().expect("a plan should have valid settings")
 }

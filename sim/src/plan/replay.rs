@@ -87,6 +87,7 @@ pub(super) fn add_pool_of(
         config.pools[pool].mode = PoolMode::Replay(ReplaySettings::default().with(|it| {
             // Lossy lines stall a backend for longer than any realistic limit, but the replay is expected to succeed.
             (it.is_http, it.max_kib, it.max_pause_us) = (http, kib, 3_600_000_000);
+            it.resumes_ranges = !proxy_header;
         }));
         config.pool_blocks = blocks;
         config.shards = config.shards.min(4);

@@ -9,7 +9,7 @@ use std::{
     fs::{self, DirBuilder, File},
     io::{self, Write},
     net::{IpAddr, SocketAddr, UdpSocket},
-    os::unix::fs::{DirBuilderExt, OpenOptionsExt},
+    os::unix::fs::DirBuilderExt,
     path::Path,
     process::ExitCode,
 };
@@ -215,7 +215,7 @@ fn check_voter(raft: &Raft) -> anyhow::Result<()> {
 fn write_new(path: &Path, text: &str) -> io::Result<()> {
     let directory = path.parent().unwrap_or(Path::new("."));
     DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
-    let mut file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
+    let mut file = controlplane::private_file::open(path, File::options().create_new(true))?;
     file.write_all(text.as_bytes())
         .and_then(|()| file.sync_all())
         .inspect_err(|_| drop(fs::remove_file(path)))?;

@@ -14,7 +14,8 @@ use std::{
 use anyhow::{Context, ensure};
 use clap::Parser;
 use config::{NodeConfig, changes::Effect, content_loader, content_manifest};
-use controlplane::manifest::difference;
+use contract::credential::HIDDEN;
+use controlplane::manifest::{difference, hide_credentials};
 
 use super::{Findings, Release, RunningNode};
 use crate::{certificates::TlsServices, cli};
@@ -90,7 +91,9 @@ fn manifest_from(binary: &Path, file: &Path) -> anyhow::Result<String> {
 }
 
 fn mismatch(running: &str, other: &str) -> Option<String> {
-    let lines = difference(running, other);
+    // 0.7.0 prints the credentials, and later releases print their fingerprints.
+    let [running, other] = [running, other].map(|text| hide_credentials(text, |_| HIDDEN.into()));
+    let lines = difference(&running, &other);
     (!lines.is_empty()).then(|| {
         format!("it reads the files differently (- running, + other):\n{}", lines.trim_end())
     })

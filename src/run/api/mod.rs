@@ -22,8 +22,8 @@ use tokio::sync::oneshot;
 use tracing::error;
 
 pub use event_log::EventLog;
-pub use sources::Sources;
 pub use sources::traffic::ClientCursor;
+pub use sources::{Sources, format_endpoint};
 
 #[derive(Debug)]
 pub struct AdminThread {

@@ -563,7 +563,7 @@ fn services(summaries: &[Summary], cluster: &Cluster) -> Vec<ServiceStatus> {
 }
 
 /// Formats a backend's address, omitting the port if the backend uses the port that the client connected to.
-fn format_endpoint(endpoint: Endpoint) -> String {
+pub fn format_endpoint(endpoint: Endpoint) -> String {
     if endpoint.port == 0 { endpoint.addr.to_string() } else { endpoint.to_string() }
 }
 
@@ -641,9 +641,16 @@ fn add_shard_to_pool(
         sum.weight = counts.weight;
         sum.writer = shard.writers[index] == Some(backend_index as u16);
         sum.stale = staleness[backend_index].cause().map(|cause| cause.name().to_owned());
+        // The first backend of a name without any address stands for that failure.
+        let is_of_name = |other: &&BackendConfig| other.host == config.backends[backend_index].host;
+        let mut of_name =
+            config.backends.iter().zip(backends).filter(|(other, _)| is_of_name(other));
+        sum.unused = counts.addr.is_none()
+            && (config.backends[backend_index].place > 0
+                || of_name.any(|(_, other)| other.addr.is_some()));
         if let Some(addr) = counts.addr {
             let configured = config.backends[backend_index].endpoint;
-            sum.address = format_endpoint(Endpoint { addr, ..configured });
+            sum.address = format_endpoint(Endpoint::new(addr, configured.port | counts.port));
         }
 
         sum.connections += u64::from(counts.connections);

@@ -418,8 +418,9 @@ fn pools(status: &Status, metrics: &mut Metrics) {
 
         for backend in pool.backends.iter().filter(|backend| !backend.removed) {
             let labels = [("pool", &*pool.name), ("backend", &backend.name)];
-            if let Some(health) = &backend.health {
-                let help = "Whether the backend passes this node's health checks.";
+            if let Some(health) = backend.health.as_ref().filter(|_| !backend.unused) {
+                let help =
+                    "Whether the backend passes this node's health checks. Absent if it is unused.";
                 metrics.gauge("backend_up", help, &labels, number(health.state == "up"));
             }
             if pool.standby.is_some() {

@@ -3,14 +3,14 @@
 
 use std::{
     collections::BTreeSet,
-    net::IpAddr,
+    net::{IpAddr, SocketAddr},
     time::{Duration, Instant},
 };
 
-use domain::base::{Rtype, iana::Rcode};
-use engine::addr::Addr;
+use engine::addr::Endpoint;
+use hickory_resolver::proto::rr::RecordType;
 
-use super::query::Response;
+use super::resolver::Response;
 use config::InvalidBackend;
 
 /// Lower and upper bounds on the refresh interval, regardless of a record's TTL.
@@ -18,6 +18,9 @@ const MIN_TTL: Duration = Duration::from_secs(2);
 const MAX_TTL: Duration = Duration::from_secs(300);
 /// Delay before retrying a lookup that produced no address.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
+/// How long addresses stay in use after they have left DNS without a working replacement. That covers a record that is
+/// deleted and created again, but the addresses may soon belong to someone else.
+pub const GRACE: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
 pub struct Host {
@@ -25,6 +28,8 @@ pub struct Host {
     families: Vec<Family>,
     /// The full name under which an address was last found.
     pub found_as: String,
+    /// When DNS first reported that the name has no address.
+    missing_since: Option<Instant>,
     /// The errors logged since the name last resolved without errors.
     logged_faults: BTreeSet<String>,
 }
@@ -32,21 +37,21 @@ pub struct Host {
 /// The DNS state of a hostname for one address family.
 #[derive(Debug)]
 struct Family {
-    kind: Rtype,
+    kind: RecordType,
     is_pending: bool,
     /// When the last lookup completed, whether or not it succeeded.
     completed_at: Option<Instant>,
     /// How long the last result remains valid, or `None` if it contained no address.
     valid_for: Option<Duration>,
     /// The most recent addresses that were resolved.
-    addresses: Option<BTreeSet<IpAddr>>,
+    addresses: Option<BTreeSet<SocketAddr>>,
     fault: Option<String>,
 }
 
 impl Host {
     /// Creates an entry that is due for a lookup. `kinds` are the record types that the service can use.
-    pub fn new(kinds: &[Rtype]) -> Host {
-        let family = |&kind: &Rtype| Family {
+    pub fn new(kinds: &[RecordType]) -> Host {
+        let family = |&kind: &RecordType| Family {
             kind,
             is_pending: false,
             completed_at: None,
@@ -56,13 +61,14 @@ impl Host {
         };
         Host {
             found_as: String::new(),
+            missing_since: None,
             families: kinds.iter().map(family).collect(),
             logged_faults: BTreeSet::new(),
         }
     }
 
     /// Returns the record types to query now if any family is due, and marks them as pending.
-    pub fn queries(&mut self, now: Instant) -> Vec<Rtype> {
+    pub fn queries(&mut self, now: Instant) -> Vec<RecordType> {
         let negative_ttl = if self.has_addresses() { MAX_TTL } else { RETRY_DELAY };
         let is_due = |family: &Family| {
             let ttl = family.valid_for.unwrap_or(negative_ttl);
@@ -92,7 +98,7 @@ impl Host {
     /// Records the result of a lookup. `misplaced` identifies addresses that are invalid for a backend.
     pub fn record(
         &mut self,
-        kind: Rtype,
+        kind: RecordType,
         result: Result<Response, String>,
         misplaced: impl Fn(IpAddr) -> Option<InvalidBackend>,
         now: Instant,
@@ -106,29 +112,48 @@ impl Host {
         {
             self.found_as.clone_from(&response.name);
         }
+        let is_empty = result.as_ref().is_ok_and(|response| response.addresses.is_empty());
         match result {
             Ok(response) => family.learn(response, misplaced),
             Err(fault) => (family.valid_for, family.fault) = (Some(RETRY_DELAY), Some(fault)),
         }
+
+        if self.has_addresses() {
+            self.missing_since = None;
+        } else if is_empty {
+            self.missing_since.get_or_insert(now);
+        }
     }
 
-    /// Returns the addresses for this name's backends. For a family that has not been resolved yet, the previous
-    /// addresses in `known` apply. An empty set means that nothing should change.
-    /// `only` restricts the result to one type of record.
-    pub fn addresses(&self, known: &[Addr], only: Option<Rtype>) -> BTreeSet<Addr> {
+    /// Returns the addresses for this name's backends, which currently have the `known` ones. Those remain in effect for
+    /// a family that has not been resolved yet. `only` restricts the result to one type of record.
+    pub fn addresses(
+        &self,
+        known: &[Endpoint],
+        only: Option<RecordType>,
+        now: Instant,
+    ) -> BTreeSet<Endpoint> {
+        let known = || known.iter().copied();
         for family in
             self.families.iter().filter(|family| only.is_none_or(|kind| kind == family.kind))
         {
-            let is_ipv4 = family.kind == Rtype::A;
-            let all: BTreeSet<Addr> = match &family.addresses {
-                Some(addresses) => addresses.iter().copied().map(Addr::from).collect(),
-                None => known.iter().copied().filter(|addr| addr.is_ipv4() == is_ipv4).collect(),
+            let is_ipv4 = family.kind == RecordType::A;
+            let endpoint = |address: &SocketAddr| Endpoint::new(address.ip(), address.port());
+            let all: BTreeSet<Endpoint> = match &family.addresses {
+                Some(addresses) => addresses.iter().map(endpoint).collect(),
+                None => known().filter(|known| known.addr.is_ipv4() == is_ipv4).collect(),
             };
-            if !all.is_empty() || family.completed_at.is_none() {
+
+            if !all.is_empty() {
                 return all;
             }
+            if family.completed_at.is_none() {
+                return known().collect();
+            }
         }
-        BTreeSet::new()
+
+        let is_deleted = self.missing_since.is_some_and(|since| now >= since + GRACE);
+        known().filter(|_| !is_deleted).collect()
     }
 
     /// Returns the errors that affect the addresses in use, unless they have already been logged.
@@ -159,20 +184,19 @@ impl Family {
     }
 
     fn learn(&mut self, response: Response, misplaced: impl Fn(IpAddr) -> Option<InvalidBackend>) {
-        let Response { server, code, addresses, ttl, .. } = response;
-        let invalid = addresses.iter().find_map(|&ip| Some((ip, misplaced(ip)?)));
-        let valid: BTreeSet<IpAddr> =
-            addresses.into_iter().filter(|&ip| misplaced(ip).is_none()).collect();
-        let fault = match invalid {
-            Some((ip, reason)) => Some(format!("returned {ip}, but {}", reason.message("that"))),
-            None if !valid.is_empty() => None,
-            None if code == Rcode::NOERROR => {
-                Some("returned no address in the IP version of cluster.vip".into())
+        let Response { exists, addresses, ttl, .. } = response;
+        let invalid =
+            addresses.iter().find_map(|address| Some((address.ip(), misplaced(address.ip())?)));
+        let valid: BTreeSet<_> =
+            addresses.into_iter().filter(|address| misplaced(address.ip()).is_none()).collect();
+        self.fault = match invalid {
+            Some((ip, reason)) => {
+                Some(format!("it has the address {ip}, but {}", reason.message("that")))
             }
-            None => Some(format!("returned {code}")),
+            None if !valid.is_empty() => None,
+            None if exists => Some("it has no address in the IP version of cluster.vip".into()),
+            None => Some("the name does not exist (NXDOMAIN)".into()),
         };
-        let source = server.map_or("/etc/hosts".into(), |server| format!("name server {server}"));
-        self.fault = fault.map(|fault| format!("{source} {fault}"));
         self.valid_for = ttl.filter(|_| !valid.is_empty()).map(|ttl| ttl.clamp(MIN_TTL, MAX_TTL));
         // Keep the previous addresses if the response contains only unusable ones.
         if invalid.is_none() || !valid.is_empty() {

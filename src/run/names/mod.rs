@@ -1,13 +1,10 @@
 //! Resolves backends that are configured by hostname. Re-resolves each name when its records expire and updates the
 //! shards. Every node resolves names so that it is ready to take over, but only the primary sends updates.
 //!
-//! [`resolver`] reads the system's files, [`search`] applies them to a name, [`query`] queries the name servers, [`host`]
-//! caches the results, and [`slots`] assigns the addresses to backends.
+//! [`resolver`] looks a name up, [`host`] caches the results, and [`slots`] assigns the addresses to backends.
 
 mod host;
-mod query;
 mod resolver;
-mod search;
 mod slots;
 
 use std::{
@@ -18,8 +15,8 @@ use std::{
 };
 
 use crossbeam::channel::{Sender, bounded};
-use domain::base::Rtype;
-use engine::addr::Addr;
+use engine::{addr::Endpoint, pool::BackendCounts};
+use hickory_resolver::proto::rr::RecordType;
 use tokio::{runtime, sync::oneshot, task::JoinSet, time::sleep};
 use tracing::{info, warn};
 use worker::WakingSender;
@@ -27,15 +24,16 @@ use worker::query::{Query, ShardSummary, Summary};
 
 use self::{
     host::Host,
-    query::Response,
-    resolver::Resolver,
-    slots::{NameGroup, assign},
+    resolver::{Resolver, Response},
+    slots::{Name, NameGroup, assign},
 };
 use super::detours::needs::Names;
 use super::reload::{ConfigStore, LoadedConfig};
 
 /// Interval between checks for expired records and for shards with outdated addresses.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The same while an address that has left DNS waits for its replacement.
+const WITHDRAWAL_INTERVAL: Duration = Duration::from_millis(100);
 /// Time allowed for a poll loop to reply.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -73,17 +71,17 @@ impl ResolverThread {
 }
 
 /// A hostname, the queried record type and the result of the lookup.
-type Lookup = (String, Rtype, Result<Response, String>);
+type Lookup = (Name, RecordType, Result<Response, String>);
 
 /// The hostnames in a configuration, and the backends that use them.
 struct NameTable {
     loaded: Arc<LoadedConfig>,
     groups: Vec<NameGroup>,
-    hosts: BTreeMap<String, Host>,
+    hosts: BTreeMap<Name, Host>,
+    /// Since when an address has been waiting for its replacement, by the cluster's group and the first backend's label.
+    withdrawals: BTreeMap<(usize, String), Option<Instant>>,
     /// Names that have more addresses than backends and have already been logged.
     overflow_logged: BTreeSet<String>,
-    /// Whether the absence of a configured name server has been logged.
-    is_fallback_logged: bool,
 }
 
 async fn run(configs: &ConfigStore, workers: &[WakingSender<Query>]) {
@@ -109,11 +107,13 @@ async fn run(configs: &ConfigStore, workers: &[WakingSender<Query>]) {
         }
         if is_complete && configs.add_detours().is_ok() {
             let cores = table.loaded.config.node.cores.len();
-            for (summaries, workers) in summaries.chunks(cores).zip(workers.chunks(cores)) {
-                table.update_shards(summaries, workers);
+            let groups = summaries.chunks(cores).zip(workers.chunks(cores));
+            for (number, (summaries, workers)) in groups.enumerate() {
+                table.update_shards(number, summaries, workers);
             }
         }
-        let tick = sleep(POLL_INTERVAL);
+        let is_withdrawing = table.withdrawals.values().any(Option::is_some);
+        let tick = sleep(if is_withdrawing { WITHDRAWAL_INTERVAL } else { POLL_INTERVAL });
         tokio::pin!(tick);
         loop {
             tokio::select! {
@@ -132,7 +132,7 @@ impl NameTable {
             groups: Vec::new(),
             hosts: BTreeMap::new(),
             overflow_logged: BTreeSet::new(),
-            is_fallback_logged: false,
+            withdrawals: BTreeMap::new(),
             loaded,
         };
         table.find_names();
@@ -149,62 +149,59 @@ impl NameTable {
     fn find_names(&mut self) {
         let cluster = &self.loaded.config.cluster;
         self.groups = slots::groups(cluster);
+        self.withdrawals
+            .retain(|(_, label), _| self.groups.iter().any(|group| group.labels[0] == *label));
         let has = |is_ipv4| cluster.vips.iter().any(|vip| vip.address.is_ipv4() == is_ipv4);
-        let kinds = [(Rtype::A, has(true)), (Rtype::AAAA, has(false))];
-        let kinds: Vec<Rtype> =
+        let kinds = [(RecordType::A, has(true)), (RecordType::AAAA, has(false))];
+        let kinds: Vec<RecordType> =
             kinds.into_iter().filter(|(_, is_wanted)| *is_wanted).map(|(kind, _)| kind).collect();
-        let is_used = |host: &String| self.groups.iter().any(|group| group.host == *host);
-        self.hosts.retain(|host, _| is_used(host));
+        let is_used = |name: &Name| self.groups.iter().any(|group| group.name == *name);
+        self.hosts.retain(|name, _| is_used(name));
         for group in &self.groups {
-            self.hosts.entry(group.host.clone()).or_insert_with(|| Host::new(&kinds));
+            self.hosts.entry(group.name.clone()).or_insert_with(|| Host::new(&kinds));
         }
     }
 
     /// Starts lookups for all records that have expired.
     fn start_lookups(&mut self, lookups: &mut JoinSet<Lookup>) {
         let now = Instant::now();
-        let due = self.hosts.iter_mut().flat_map(|(name, host)| {
-            host.queries(now).into_iter().map(move |kind| (name.clone(), kind))
-        });
-        let due: Vec<_> = due.collect();
-        if due.is_empty() {
-            return;
-        }
-        // Reread the system's resolver configuration each time, because it may have changed.
-        let resolver = Arc::new(Resolver::from_system());
-        if resolver.is_fallback && !self.is_fallback_logged {
-            warn!(
-                event = "no_name_server",
-                "/etc/resolv.conf has no line such as \"nameserver 10.0.0.1\": using 127.0.0.1 to resolve backend \
-                 names"
-            );
-        }
-        self.is_fallback_logged = resolver.is_fallback;
-        for (name, kind) in due {
-            let (resolver, previous) = (Arc::clone(&resolver), self.hosts[&name].found_as.clone());
-            lookups.spawn(async move {
-                let result = search::resolve(&resolver, &name, &previous, kind).await;
-                (name, kind, result)
-            });
+        // The system's files may have changed, so they are read again.
+        let mut resolvers = BTreeMap::new();
+        for (name, host) in &mut self.hosts {
+            for kind in host.queries(now) {
+                let resolver = resolvers
+                    .entry(&name.servers)
+                    .or_insert_with(|| Resolver::from_system(&name.servers).map(Arc::new))
+                    .clone();
+                let (name, previous) = (name.clone(), host.found_as.clone());
+                lookups.spawn(async move {
+                    let result =
+                        async { resolver?.resolve(&name.host, &previous, name.is_srv, kind).await };
+                    let result = result.await;
+                    (name, kind, result)
+                });
+            }
         }
     }
 
     fn handle_result(&mut self, (name, kind, result): Lookup) {
         let Some(host) = self.hosts.get_mut(&name) else { return };
-        host.record(
-            kind,
-            result,
-            |ip| self.loaded.config.validate_backend(&name, ip),
-            Instant::now(),
-        );
+        let misplaced = |ip| self.loaded.config.validate_backend(&name.host, ip);
+        host.record(kind, result, misplaced, Instant::now());
+
         let Some(problem) = host.new_fault() else { return };
-        let backends = self.groups.iter().filter(|group| group.host == name);
+        let consequence = match host.is_unknown() {
+            true => "any previous address is withdrawn after 30 s",
+            false => "keeping the previous address, if any",
+        };
+        let backends = self.groups.iter().filter(|group| group.name == name);
         let backends: Vec<String> = backends.map(NameGroup::label).collect();
         warn!(
             event = "backend_unnamed",
             backend = backends.join(", "),
-            host = name.trim_end_matches('.'),
-            "cannot resolve {name}: {problem}; keeping the previous address, if any"
+            host = name.host.trim_end_matches('.'),
+            "cannot resolve {}: {problem}; {consequence}",
+            name.host
         );
     }
 
@@ -216,34 +213,56 @@ impl NameTable {
 
         let mut names = Names::new();
         for group in &self.groups {
-            let known = shards.clone().flat_map(|shard| group.current_addresses(shard)).flatten();
-            let known = Vec::from_iter(BTreeSet::from_iter(known));
-            let resolved =
-                self.hosts.get(&group.host).map(|host| host.addresses(&known, group.only));
-            let all = known.iter().chain(resolved.iter().flatten()).map(|address| address.to_ip());
-            names.entry(group.host.trim_end_matches('.').into()).or_default().extend(all);
+            let backends = shards.clone().flat_map(|shard| group.backends(shard));
+            let known = Vec::from_iter(BTreeSet::from_iter(
+                backends.filter_map(|backend| backend.resolved()),
+            ));
+            let host = self.hosts.get(&group.name);
+            let resolved = host.map(|host| host.addresses(&known, group.only, Instant::now()));
+
+            let all = known.iter().chain(resolved.iter().flatten());
+            let entry = names.entry(group.name.host.trim_end_matches('.').into()).or_default();
+            entry.extend(all.map(|address| address.addr.to_ip()));
         }
         names
     }
 
     /// Sends changed addresses to the shards of one group, if this node is its primary.
-    fn update_shards(&mut self, summaries: &[Summary], workers: &[WakingSender<Query>]) {
+    fn update_shards(
+        &mut self,
+        cluster_group: usize,
+        summaries: &[Summary],
+        workers: &[WakingSender<Query>],
+    ) {
         let shards: Vec<&ShardSummary> = summaries.iter().flat_map(|entry| &entry.shards).collect();
         let number = self.loaded.number;
         let serves = summaries.first().is_some_and(|main_worker| main_worker.serving);
-        let (true, Some(first)) = (serves, shards.first()) else { return };
+        let (true, Some(first)) = (serves, shards.first()) else {
+            return self.withdrawals.retain(|(group, _), _| *group != cluster_group);
+        };
         // Shards that still use another configuration have different backends at these indices.
         if shards.iter().any(|shard| shard.settings != number) {
             return;
         }
+
+        let now = Instant::now();
         for group in &self.groups {
-            let Some(host) = self.hosts.get(&group.host) else { continue };
-            let known = group.current_addresses(first);
-            let all: Vec<Addr> = known.iter().flatten().copied().collect();
-            let addresses = host.addresses(&all, group.only);
+            let Some(host) = self.hosts.get(&group.name) else { continue };
+            let backends = group.backends(first);
+            let known: Vec<_> = backends.iter().map(BackendCounts::resolved).collect();
+            let addresses =
+                host.addresses(&Vec::from_iter(known.iter().flatten().copied()), group.only, now);
             warn_unused_addresses(&mut self.overflow_logged, group, addresses.len());
-            for (index, address) in assign(&known, &addresses).into_iter().enumerate() {
-                if shards.iter().all(|shard| group.current_addresses(shard)[index] == address) {
+
+            let has_passed = |index, address| {
+                let query = |reply| Query::Candidate(group.indices(index), address, reply);
+                query_worker(&workers[0], query).flatten() == Some(true)
+            };
+            let withdrawal =
+                self.withdrawals.entry((cluster_group, group.labels[0].clone())).or_default();
+            let assigned = assign(&backends, &addresses, withdrawal, now, has_passed);
+            for (index, address) in assigned.into_iter().enumerate() {
+                if shards.iter().all(|shard| group.backends(shard)[index].resolved() == address) {
                     continue;
                 }
                 let command = group.address_command(index, address);
@@ -259,11 +278,11 @@ impl NameTable {
     }
 }
 
-fn log_address(group: &NameGroup, index: usize, address: Option<Addr>) {
-    let (backend, host) = (&group.labels[index], group.host.trim_end_matches('.'));
+fn log_address(group: &NameGroup, index: usize, address: Option<Endpoint>) {
+    let (backend, host) = (&group.labels[index], group.name.host.trim_end_matches('.'));
     match address {
         Some(address) => {
-            let address = address.to_string();
+            let address = super::api::format_endpoint(address);
             info!(event = "backend_address", backend, host, address, "backend name resolved");
         }
         None => info!(
@@ -289,9 +308,9 @@ fn warn_unused_addresses(
         warn!(
             event = "backends_left_out",
             backend = group.label(),
-            host = group.host,
+            host = group.name.host,
             "{} has {addresses} addresses, but only {backends} receive clients; set servers = {addresses}",
-            group.host
+            group.name.host
         );
     }
 }

@@ -397,7 +397,9 @@ impl ConfigStore {
         let config = file.succeeding(&current.config);
         warnings
             .extend(config.nonfatal.iter().map(|issue| format!("{}:{issue}", self.path.display())));
-        let content = content_loader::load(&config.content_roots, |skipped| warn!("{skipped}"));
+        let content = content_loader::load(&config.content_roots, |skipped| {
+            warnings.push(skipped.to_string());
+        });
         let content = content.map_err(|error| RequestError::Conflict(error.to_string()))?;
         let content = match content.digest() == current.content.digest() {
             true => Arc::clone(&current.content),

@@ -7,14 +7,16 @@
 //!
 //! A backend that does not respond may merely be busy. That must not cost a sticky client its
 //! session, so its first timeouts start a new round at once, which begins with its own backend.
+//!
+//! If only a health check may [move the client](Detour), the rounds last longer, so that the check can fail first.
 
 use super::{Choice, Pool};
-use crate::settings::{PoolMode, PoolSettings};
+use crate::settings::{Detour, PoolMode, PoolSettings};
 
 /// Maximum number of backends in a round, unless retries are counted.
 const MAX_TRIES: u8 = 3;
-/// The number of connect timeouts for which a sticky client waits, unless retries are counted.
-const STICKY_TIMEOUTS: u64 = 3;
+/// The number of connect timeouts for which a client waits for its own backend, unless retries are counted.
+const PATIENT_TIMEOUTS: u64 = 3;
 const PAUSE_US: u64 = 250_000;
 /// The pause if retries are counted. It is HAProxy's, so that the same count covers the same outage.
 const COUNTED_PAUSE_US: u64 = 1_000_000;
@@ -32,6 +34,8 @@ pub(crate) struct Attempt {
 pub(crate) struct RetryRules {
     retries: Option<u8>,
     is_sticky: bool,
+    /// Whether some backend could take the client once a health check has failed, but not before.
+    awaits_check: bool,
     pub connect_timeout_us: u64,
     pub queue_us: u64,
 }
@@ -136,8 +140,9 @@ impl Attempt {
 
     /// Returns the pause before another round, or `None` if the rules allow no more.
     pub fn pause_us(self, rules: RetryRules, elapsed_us: u64) -> Option<u64> {
+        let timeouts = if rules.awaits_check { PATIENT_TIMEOUTS } else { 1 };
         let is_allowed = match rules.retries {
-            None => elapsed_us.saturating_add(PAUSE_US) <= rules.connect_timeout_us,
+            None => elapsed_us.saturating_add(PAUSE_US) <= timeouts * rules.connect_timeout_us,
             Some(retries) => self.tries <= retries,
         };
         is_allowed.then_some(rules.pause_us())
@@ -149,7 +154,7 @@ impl Attempt {
         rules.is_sticky
             && rules.retries.is_none()
             && self.tries == 1
-            && elapsed_us.saturating_add(timeout_us / 2) < STICKY_TIMEOUTS * timeout_us
+            && elapsed_us.saturating_add(timeout_us / 2) < PATIENT_TIMEOUTS * timeout_us
     }
 
     /// Returns a round in which only `backend` has been tried.
@@ -181,6 +186,11 @@ impl RetryRules {
         RetryRules {
             retries: pool.retries.filter(|_| counts_retries),
             is_sticky: pool.is_sticky(),
+            awaits_check: match pool.detour() {
+                Detour::AfterCheck => true,
+                Detour::InRotation => pool.backends.iter().any(|backend| backend.backup),
+                Detour::Any | Detour::Never => false,
+            },
             connect_timeout_us: pool.connect_timeout_us,
             queue_us: pool.queue_us,
         }
@@ -211,7 +221,7 @@ impl Pool {
     /// Returns a substitute for a backend that has no free source port, after `skipped` others have
     /// had none either. As with a full backend, backup backends do not step in.
     pub fn substitute_for(&self, exhausted: u16, skipped: usize) -> Choice {
-        if !self.redispatch {
+        if self.detour == Detour::Never {
             return Choice::Unavailable;
         }
 

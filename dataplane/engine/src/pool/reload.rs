@@ -6,6 +6,7 @@ use super::{Backend, BackendCounts, Pool};
 use crate::addr::Addr;
 use crate::renumbering::PoolMatch;
 use crate::settings::PoolSettings;
+use crate::time::Instant;
 
 /// Returns whether a backend, given by the indices of its pool and itself, has yet to pass its health check.
 pub type IsUnchecked<'a> = &'a dyn Fn(usize, usize) -> bool;
@@ -87,13 +88,13 @@ impl Pool {
 
         for ((index, backend), config) in (0..).zip(&mut self.backends).zip(&config.backends) {
             let Some(index) = matched.backend(index).map(usize::from) else { continue };
-            let BackendCounts { addr, weight, down, .. } = other.backends[index].counts;
+            let BackendCounts { addr, port, weight, down, .. } = other.backends[index].counts;
             let configured = other_config.backends[index].weight;
 
             // As in a reload, a new configured weight replaces any command except a drain.
             let applies = weight != configured && (weight == 0 || config.weight == configured);
             let weight = if applies { weight } else { config.weight };
-            backend.counts = BackendCounts { addr, weight, down, ..backend.counts };
+            backend.counts = BackendCounts { addr, port, weight, down, ..backend.counts };
         }
     }
 
@@ -114,9 +115,18 @@ impl Pool {
         {
             backend.counts.opened = 0;
             backend.counts.failed = 0;
+            backend.counts.port = 0;
             backend.counts.weight = config.weight;
             backend.counts.down = is_unchecked(index);
             backend.counts.addr = Some(config.endpoint.addr).filter(Addr::is_host);
+        }
+    }
+
+    /// Begins the slow start of the backends that a reload has made available.
+    pub fn start_slowly(&mut self, old: &Pool, matched: &PoolMatch, now: Instant) {
+        for (index, backend) in (0..).zip(&mut self.backends) {
+            let before = matched.backend(index).map(|index| &old.backends[usize::from(index)]);
+            backend.start_slowly_after(before, now);
         }
     }
 

@@ -1,6 +1,6 @@
-//! Backends that a reload has removed from a pool while they had connections.
+//! Backends that a reload or DNS has removed from a pool while they had connections.
 //!
-//! They are numbered from [`FIRST_REMOVED`], so no selection finds them. Each reload rebuilds the
+//! They are numbered from [`FIRST_REMOVED`], so no selection finds them. Each change rebuilds the
 //! list from the connections, which bounds its length. The indices therefore differ between shards.
 
 use super::{BackendCounts, Pool};

@@ -41,9 +41,13 @@ fn round_robin_is_weighted_and_interleaved() {
 fn backend_gets_no_clients_until_it_has_an_address() {
     let config = pool(&[1, 1]);
     let mut pool = new(&config);
-    pool.change(0, BackendChange::Address(Addr::UNSPECIFIED_IPV4), Instant::ZERO);
+    pool.change(0, BackendChange::Address(Endpoint::new(Addr::UNSPECIFIED_IPV4, 0)), Instant::ZERO);
     assert_eq!(choices(&mut pool, &config, 3, 0), [1, 1, 1]);
-    pool.change(0, BackendChange::Address(Addr::from_ipv4_octets([10, 0, 0, 9])), Instant::ZERO);
+    pool.change(
+        0,
+        BackendChange::Address(Endpoint::new(Addr::from_ipv4_octets([10, 0, 0, 9]), 0)),
+        Instant::ZERO,
+    );
     assert!(choices(&mut pool, &config, 2, 0).contains(&0));
 }
 
@@ -240,4 +244,32 @@ fn hash_by_name_ignores_addresses_and_order() {
     config.backends.iter_mut().for_each(|backend| backend.endpoint.port += 1);
     let after = choices(&mut new(&config), &config, 300, 0);
     assert!(before.iter().zip(after).all(|(before, after)| *before == 2 - after));
+}
+
+#[test]
+fn in_a_checked_pool_a_refusal_does_not_override_the_rule() {
+    let plain = pool(&[1, 1, 1]).with(|pool| pool.backends[2].backup = true);
+    let checked = plain.clone().with(|pool| pool.is_checked = true);
+    let hashed = checked.clone().with(|pool| pool.balance = Balance::Source);
+    let sticky = checked.clone().with(|pool| pool.sticky_us = 1);
+
+    let others = |config: &PoolSettings| {
+        let pool = new(config);
+        Vec::from_iter((1..=2).filter_map(|failed| pool.next_after(0, failed).backend()))
+    };
+    assert_eq!(others(&plain), [1, 2]);
+    assert_eq!(others(&checked), [1]);
+    assert_eq!((others(&hashed), others(&sticky)), (vec![], vec![]));
+}
+
+#[test]
+fn in_a_checked_pool_only_the_check_brings_in_a_backup() {
+    let config =
+        pool(&[1, 1]).with(|pool| (pool.backends[1].backup, pool.is_checked) = (true, true));
+    let mut pool = new(&config);
+    (0..MAX_FAILURES).for_each(|_| pool.refused(0, Instant::ZERO));
+    assert_eq!(choices(&mut pool, &config, 2, 1), [0, 0]);
+
+    pool.change(0, BackendChange::Down, Instant::ZERO);
+    assert_eq!(choices(&mut pool, &config, 2, 1), [1, 1]);
 }

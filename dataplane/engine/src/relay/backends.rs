@@ -1,6 +1,6 @@
 //! Commands for backends.
 
-use crate::addr::Addr;
+use crate::addr::Endpoint;
 use crate::connections::Slots;
 use crate::pool::{BackendCounts, Pool};
 use crate::relay::RelayContext;
@@ -29,8 +29,9 @@ pub enum BackendChange {
     Up,
     /// The backend fails its health checks.
     Down,
-    /// The backend's host name resolves to a new address.
-    Address(Addr),
+    /// The backend's host name resolves to a new address, or to an unspecified one if it has none. The port is 0 unless an
+    /// SRV record has provided it.
+    Address(Endpoint),
 }
 
 impl BackendUpdate {
@@ -47,11 +48,7 @@ impl BackendUpdate {
 impl RelayContext<'_> {
     pub fn backend_changed(&mut self, command: &BackendUpdate) {
         let Some(pool) = self.pools.get_mut(usize::from(command.pool)) else { return };
-        let becomes_available = pool.makes_available(command.backend, command.change);
         pool.change(command.backend, command.change, self.now);
-        if becomes_available {
-            pool.start_slowly(command.backend, self.now);
-        }
         self.wake_first(command.pool.into());
         if command.change == BackendChange::Down
             && standby::standby_options(self, command.pool.into()).is_some()

@@ -54,12 +54,9 @@ impl RelayContext<'_> {
             self.replace_pools(old_config, is_unchecked);
         }
 
-        // The legs are counted again as they are renumbered.
         for (pool, removed) in self.pools.iter_mut().zip(removed) {
             pool.set_removed(removed);
-            pool.forget_connections();
         }
-        standby::renumber_mirrors(self, old_to_new);
         self.renumber_legs(old_config, old_to_new);
 
         self.clients.reload(new_config, self.slots, self.scheduler);
@@ -81,11 +78,17 @@ impl RelayContext<'_> {
                 pool.inherit(config, old_settings, old_pool, matched);
             }
             pool.withhold_new(matched, |backend| is_unchecked(index, backend));
+            if let Some(matched) = matched {
+                pool.start_slowly(&old_pools[matched.index], matched, self.now);
+            }
         }
     }
 
-    /// Translates each leg's pool and backend indices, and counts the leg at its backend.
-    fn renumber_legs(&mut self, old_config: &Settings, old_to_new: &PoolMap) {
+    /// Translates each leg's pool and backend indices, and makes the backends count only these legs.
+    pub fn renumber_legs(&mut self, old_config: &Settings, old_to_new: &PoolMap) {
+        self.pools.iter_mut().for_each(Pool::forget_connections);
+        standby::renumber_mirrors(self, old_to_new);
+
         for Slot { tcb, service } in self.slots.iter_mut() {
             let ServiceState::Relay(relay) = service else { continue };
             let Some(old_pool) = relay.pool().filter(|&pool| pool < old_config.pools.len()) else {

@@ -23,6 +23,7 @@ pub mod stored;
 pub use clients::{Clients, Route};
 pub use limits::{AtLimit, Rate, ServiceLimits, SourceLimits};
 pub use listen::PortRange;
+pub(crate) use pool::Detour;
 pub use pool::{
     BackendConfig, Balance, PoolMode, PoolSettings, ProxyHeader, Replay, ReplaySettings,
     StandbySettings,

@@ -19,6 +19,8 @@ pub struct PoolSettings {
     /// Whether a client may be sent to another backend if the selected one refuses it, does not respond or, with
     /// [`Balance::Source`], is full.
     pub redispatch: bool,
+    /// Whether the pool has a health check.
+    pub is_checked: bool,
     /// How many further attempts follow a failed connection to a backend, at most 100. Without a count, attempts
     /// continue until `connect_timeout_us` has passed. Only [`PoolMode::Relay`] and [`PoolMode::Forward`] use it.
     pub retries: Option<u8>,
@@ -43,6 +45,20 @@ pub struct PoolSettings {
     pub queue_us: u64,
     /// How long a recovered backend takes to ramp up to its full weight.
     pub slow_start_us: u64,
+}
+
+/// The backends that a client may try after the selected one has failed. One failure does not override the rule that
+/// selected it, if a health check can decide that instead.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Detour {
+    /// All backends, with the backup backends last.
+    Any,
+    /// Those that the rule could have selected too, which excludes backup backends.
+    InRotation,
+    /// None, until the selected backend has failed its check.
+    AfterCheck,
+    /// None.
+    Never,
 }
 
 /// How a pool connects clients to its backends.
@@ -70,6 +86,8 @@ pub struct ReplaySettings {
     pub max_kib: u32,
     /// Whether a replay fails if the new backend's strong `ETag` or `Last-Modified` differs.
     pub compares_validators: bool,
+    /// Whether an equal validator proves that the responses are equal, so that only the missing range is requested.
+    pub resumes_ranges: bool,
     /// The maximum time that the new backend may take to resend the data that the client has already received.
     pub max_pause_us: u64,
 }
@@ -80,6 +98,7 @@ impl Default for ReplaySettings {
             is_http: true,
             max_kib: 64,
             compares_validators: true,
+            resumes_ranges: false,
             max_pause_us: 5_000_000,
         }
     }
@@ -254,6 +273,29 @@ impl PoolSettings {
         self.balance == Balance::Source && !self.redispatch
     }
 
+    /// Returns whether a backend is one of several that get their addresses from the same host name.
+    #[must_use]
+    pub fn shares_host(&self, backend: u16) -> bool {
+        let mut own_and_next = self.backends.iter().skip(backend.into()).take(2);
+        own_and_next.any(|backend| backend.place > 0)
+    }
+
+    /// Returns where a client may go after a backend has failed to accept it.
+    pub(crate) fn detour(&self) -> Detour {
+        // The backends of a pool with replay or a standby are interchangeable.
+        let defers_to_check =
+            self.is_checked && self.replay().is_none() && self.standby().is_none();
+        if !self.redispatch {
+            Detour::Never
+        } else if !defers_to_check {
+            Detour::Any
+        } else if self.is_sticky() || self.balance == Balance::Source {
+            Detour::AfterCheck
+        } else {
+            Detour::InRotation
+        }
+    }
+
     /// Returns the result of applying `change`.
     #[must_use]
     pub fn with(mut self, change: impl FnOnce(&mut Self)) -> Self {
@@ -328,6 +370,7 @@ impl PoolSettings {
             balance: Balance::default(),
             hashes_names: false,
             redispatch: true,
+            is_checked: false,
             retries: None,
             sources: Vec::new(),
             proxy_header: ProxyHeader::default(),

@@ -98,6 +98,10 @@ pub(crate) struct Extension {
     transparent: bool,
     #[serde(skip_serializing_if = "is_default")]
     sticky_us: u64,
+    #[serde(skip_serializing_if = "is_default")]
+    replay_ranges: bool,
+    #[serde(skip_serializing_if = "is_default")]
+    checked: bool,
 }
 
 impl Extension {
@@ -117,6 +121,7 @@ impl Extension {
             sources_only,
             hashes_names,
             redispatch,
+            is_checked,
             retries,
             is_transparent,
             sticky_us,
@@ -134,6 +139,8 @@ impl Extension {
             retries,
             transparent: is_transparent,
             sticky_us,
+            replay_ranges: pool.replay_limits().resumes_ranges,
+            checked: is_checked,
         }
     }
 
@@ -165,6 +172,7 @@ impl From<StoredPool> for PoolSettings {
             is_http: config.replay == Replay::Http,
             max_kib: config.replay_kib.unwrap_or(ReplaySettings::default().max_kib),
             compares_validators: options.replay_validators,
+            resumes_ranges: options.replay_ranges,
             max_pause_us: options.replay_pause_us,
         };
         let mode = match config.replay {
@@ -187,6 +195,7 @@ impl From<StoredPool> for PoolSettings {
             balance,
             hashes_names: options.hash_by_name,
             redispatch: !options.no_redispatch,
+            is_checked: options.checked,
             retries: options.retries,
             sources: config.sources,
             sources_only: options.source_only,
@@ -207,7 +216,9 @@ impl From<StoredPool> for PoolSettings {
 /// Fails only if the serializer does.
 pub fn serialize_pools<S: Serializer>(pools: &[PoolSettings], out: S) -> Result<S::Ok, S::Error> {
     let configs: Vec<Base> = pools.iter().map(Base::of).collect();
-    let options = pools.iter().map(|pool| (&pool.name, Extension::of(pool)));
+    // The nodes compare the checks themselves.
+    let options =
+        pools.iter().map(|pool| (&pool.name, Extension { checked: false, ..Extension::of(pool) }));
     let options: BTreeMap<_, _> = options.filter(|(_, it)| !is_default(it)).collect();
     let mut map = out.serialize_map(None)?;
     if !configs.is_empty() {

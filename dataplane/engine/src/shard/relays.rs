@@ -5,8 +5,8 @@ use crate::addr::{Endpoint, Flow};
 use crate::egress::Egress;
 use crate::pool::{BackendCounts, Pool, PoolCounts};
 use crate::relay::{
-    BackendMark, BackendUpdate, Coverage, Protection, ReplayCause, Staleness, StandbyCounts,
-    marks_in,
+    BackendChange, BackendMark, BackendUpdate, Coverage, Protection, ReplayCause, Staleness,
+    StandbyCounts, marks_in,
 };
 use crate::service::relay::Side;
 use crate::settings::{PoolSettings, ServiceSettings};
@@ -102,6 +102,9 @@ impl Shard {
         self.now = self.now.max(now);
         if usize::from(command.pool) >= self.pools.len() {
             return;
+        }
+        if let BackendChange::Address(new) = command.change {
+            self.separate_addresses(command.pool, command.backend, new);
         }
         self.relays().backend_changed(command);
         if command.ends {

@@ -1,11 +1,13 @@
 //! Backends that are no longer configured, but still have connections. Either their pool lists them
 //! as removed, or the whole pool is [retired](crate::retired).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::Shard;
+use crate::addr::Endpoint;
 use crate::forwarded::REMOVED;
-use crate::pool::{IsUnchecked, is_removed};
+use crate::pool::{FIRST_REMOVED, IsUnchecked, MAX_REMOVED, is_removed};
+use crate::renumbering::PoolMap;
 use crate::service::relay::Side;
 use crate::settings::BackendConfig;
 use crate::tcp::State;
@@ -13,11 +15,11 @@ use crate::tcp::State;
 /// The pool and backend indices that connections refer to.
 pub(super) type UsedBackends = BTreeSet<(u16, u16)>;
 
-/// A backend that a reload has removed, with or without its pool.
+/// A backend that a reload has removed, with or without its pool, or an address that has left DNS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RemovedBackend<'a> {
     /// The indices of the pool and the backend for a [command](super::BackendUpdate). They are valid
-    /// only in this shard, and only until its next reload.
+    /// only in this shard, and only until its next reload or change of an address.
     pub indices: (u16, u16),
     pub pool_name: &'a str,
     pub config: &'a BackendConfig,
@@ -74,6 +76,45 @@ impl Shard {
         // A snapshot stores a client's unknown backend like none, so it must not keep a pool.
         used.retain(|&(pool, backend)| usize::from(pool) < self.pools.len() && backend != REMOVED);
         used
+    }
+
+    /// Prepares a backend for a `new` address. The connections to its old address stay with a removed backend, and those
+    /// that the new address still has from an earlier time return.
+    pub(super) fn separate_addresses(&mut self, pool: u16, backend: u16, new: Endpoint) {
+        let config = std::sync::Arc::clone(&self.config);
+        let (index, settings) = (usize::from(pool), &config.pools[usize::from(pool)]);
+        let Some(configured) = settings.backends.get(usize::from(backend)) else { return };
+        let new = Endpoint::new(new.addr, configured.endpoint.port | new.port);
+
+        let old = self.pools[index].resolved_config(settings, backend);
+        let has_removed = self.pools[index].removed_config(FIRST_REMOVED).is_some();
+        if old.as_ref().map_or(!has_removed, |old| old.endpoint == new) {
+            return;
+        }
+
+        let entries = self.slots.all().len() + self.forwarding.all().len();
+        self.shared.work.charge(2 * entries as u64 * crate::work::ENTRY);
+        let (mut removed, mut moved) = (Vec::new(), BTreeMap::new());
+        for &(_, used) in self.used_backends().range((pool, 0)..=(pool, u16::MAX)) {
+            let unlisted =
+                if used == backend { old.as_ref() } else { self.pools[index].removed_config(used) };
+            match unlisted {
+                Some(unlisted) if unlisted.endpoint == new => _ = moved.insert(used, backend),
+                Some(unlisted) if removed.len() < MAX_REMOVED => {
+                    moved.insert(used, FIRST_REMOVED + removed.len() as u16);
+                    removed.push(unlisted.clone());
+                }
+                _ => {}
+            }
+        }
+
+        let old_to_new = PoolMap::moving(&self.pools, index, moved);
+        if old.is_some() {
+            self.pools[index].forget_address(settings, backend);
+        }
+        self.pools[index].set_removed(removed);
+        self.relays().renumber_legs(&config, &old_to_new);
+        self.forwarding.renumber_backends(&old_to_new, &mut self.pools);
     }
 
     /// Handles a pool that is being renamed to the name of a retired one, whose connections it will

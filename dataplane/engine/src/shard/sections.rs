@@ -11,7 +11,7 @@ use std::sync::Arc;
 use super::Shard;
 use crate::connections::{connections, save_deferred};
 use crate::group::{restore_writers, save_writers};
-use crate::pool::{restore_removed, save_removed};
+use crate::pool::{restore_ports, restore_removed, save_ports, save_removed};
 use crate::snapshot::{Reader, SnapshotError, Writer};
 use crate::sticky::SaveCursor;
 use crate::tcp::tcb::TcbFlags;
@@ -57,6 +57,8 @@ const SLOW_READERS: u16 = 19;
 const STICKY: u16 = 20;
 /// The section that lists the forwarded connections that are [unproven](super::outdated).
 const UNPROVEN: u16 = 21;
+/// The section that holds the ports from SRV records.
+const PORTS: u16 = 22;
 
 /// Marks a snapshot of release 0.7.0 or later. Given a lower value, 0.7.0 turns features off.
 const CURRENT_GENERATION: u8 = 3;
@@ -96,6 +98,7 @@ impl Shard {
         });
         save_section(QUEUED, out, |out| self.forwarding.queued.save(out));
         save_section(REMOVED_BACKENDS, out, |out| save_removed(&self.pools, out));
+        save_section(PORTS, out, |out| save_ports(&self.pools, out));
         save_section(WINDOWS, out, |out| self.save_windows(out));
         save_section(SLOW_READERS, out, |out| self.scheduler.save_slow_readers(out));
         save_section(FIXED_BUFFERS, out, |out| self.save_fixed_buffers(out));
@@ -133,6 +136,7 @@ impl Shard {
                 }
                 QUEUED => self.forwarding.queued.restore(&mut Reader::new(body))?,
                 REMOVED_BACKENDS => restore_removed(&mut self.pools, &mut Reader::new(body))?,
+                PORTS => restore_ports(&mut self.pools, &mut Reader::new(body))?,
                 WINDOWS => self.restore_windows(&mut Reader::new(body))?,
                 FIXED_BUFFERS => self.restore_fixed_buffers(&mut Reader::new(body))?,
                 SLOW_READERS => {

@@ -4,11 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU16, AtomicU32, AtomicU64, Ordering};
 
 use arrayvec::ArrayVec;
 use crossbeam::channel::Sender;
 use engine::addr::{Addr, Endpoint, Flow};
+use engine::pool::BackendCounts;
 use engine::settings::{BackendConfig, PoolSettings, ProxyHeader};
 use engine::wire::proxy;
 
@@ -27,6 +28,9 @@ pub(super) const PORTS: u16 = u16::MAX - FIRST_PORT;
 /// The longest delay of a start or a reload by slow checks.
 const MAX_WAIT_US: u64 = 10_000_000;
 
+/// The address of a backend whose name has none.
+pub const UNRESOLVED: Endpoint = Endpoint { addr: Addr::UNSPECIFIED_IPV4, port: 0 };
+
 const UP: u8 = 1;
 const DOWN: u8 = 2;
 /// The last check has passed, but the result must be confirmed before it may override what the shards know.
@@ -38,8 +42,10 @@ pub struct Findings {
     pub(crate) checks: Box<[PoolCheck]>,
     /// For each check, the state of each backend in its pool: [`UP`], [`DOWN`], [`PASSED`], or zero if unknown.
     backends: Box<[Box<[AtomicU8]>]>,
-    /// The destination of each backend's checks, in the same order as `backends`.
+    /// The destination of each backend's checks, in the same order as `backends`. Those of `candidates` follow.
     pub(super) remotes: Box<[Remote]>,
+    /// A backend with a host name also checks the address that it gets next, so that the old one can serve meanwhile.
+    pub(super) candidates: Box<[Candidate]>,
     /// For each check, the indices of its backends in `remotes`.
     pub(super) ranges: Box<[Range<usize>]>,
     /// For each local port, the index in `remotes` of its most recent destination plus one, or zero if unused.
@@ -48,6 +54,15 @@ pub struct Findings {
     pub(super) tls_thread: Option<TlsThread>,
     pub(super) commands: Option<Sender<CommandJob>>,
     marks: Marks,
+}
+
+/// The next address of a backend with a host name.
+#[derive(Debug)]
+pub(super) struct Candidate {
+    pub check: usize,
+    pub backend: usize,
+    /// See [`Findings::backends`].
+    state: AtomicU8,
 }
 
 /// The destination of a backend's health checks.
@@ -60,7 +75,9 @@ pub(super) struct Remote {
     proxy_header: ProxyHeader,
     /// The addresses to which the host translates the checks, by preference.
     sources: Vec<Addr>,
-    port: u16,
+    /// The port to check, or 0 if it is the one from an SRV record.
+    pub port: u16,
+    resolved_port: AtomicU16,
     /// The high and low halves of the address. It can change if the backend is configured by host name.
     addr: [AtomicU64; 2],
     /// Whether a client's handshake with the checked port was reported since the current check began.
@@ -72,6 +89,7 @@ impl Remote {
         let port = check.port_of(backend).unwrap_or(backend.endpoint.port);
         let host = match backend.host.as_str() {
             "" => Endpoint { port, ..backend.endpoint }.to_string(),
+            host if port == 0 => host.into(),
             host => format!("{host}:{port}"),
         };
         // A separate check port expects no PROXY header.
@@ -84,10 +102,11 @@ impl Remote {
             proxy_header,
             sources: Vec::new(),
             port,
+            resolved_port: AtomicU16::new(0),
             addr,
             has_accepted_client: AtomicBool::new(false),
         };
-        remote.set_addr(remote.backend.endpoint.addr);
+        remote.resolve(Endpoint::new(remote.backend.endpoint.addr, 0));
         remote
     }
 
@@ -103,9 +122,18 @@ impl Remote {
     }
 
     pub fn endpoint(&self) -> Endpoint {
+        let resolved = self.resolved();
+        if self.port == 0 { resolved } else { Endpoint { port: self.port, ..resolved } }
+    }
+
+    /// See [`BackendCounts::resolved`].
+    pub fn resolved(&self) -> Endpoint {
         let [high, low] = [0, 1].map(|half: usize| self.addr[half].load(Ordering::Relaxed));
         let bits = u128::from(high) << 64 | u128::from(low);
-        Endpoint { addr: Addr::from_octets(bits.to_be_bytes()), port: self.port }
+        Endpoint::new(
+            Addr::from_octets(bits.to_be_bytes()),
+            self.resolved_port.load(Ordering::Relaxed),
+        )
     }
 
     /// Returns the identity of the backend across reloads, regardless of its settings.
@@ -114,7 +142,8 @@ impl Remote {
     }
 
     /// Updates the address. Only the main worker calls this.
-    fn set_addr(&self, addr: Addr) {
+    pub fn resolve(&self, Endpoint { addr, port }: Endpoint) {
+        self.resolved_port.store(port, Ordering::Relaxed);
         let bits = u128::from_be_bytes(addr.octets());
         self.addr[0].store((bits >> 64) as u64, Ordering::Relaxed);
         self.addr[1].store(bits as u64, Ordering::Relaxed);
@@ -130,7 +159,17 @@ impl Findings {
         let remotes = checked().flat_map(|(check, pool)| {
             pool.backends.iter().map(move |backend| Remote::new(backend, check, pool))
         });
-        let remotes: Box<[_]> = remotes.collect();
+        let mut remotes: Vec<_> = remotes.collect();
+        let mut candidates = Vec::new();
+        for (index, (check, pool)) in checked().enumerate() {
+            for (backend, config) in pool.backends.iter().enumerate() {
+                if !config.host.is_empty() {
+                    remotes.push(Remote::new(config, check, pool));
+                    candidates.push(Candidate { check: index, backend, state: AtomicU8::new(0) });
+                }
+            }
+        }
+
         let checks: Box<[_]> = checked().map(|(check, _)| check.clone()).collect();
         let backends =
             |pool: &PoolSettings| pool.backends.iter().map(|_| AtomicU8::new(0)).collect();
@@ -144,7 +183,8 @@ impl Findings {
             commands: None,
             tls_thread: TlsThread::new(&checks, remotes.len()),
             backends: checked().map(|(_, pool)| backends(pool)).collect(),
-            remotes,
+            remotes: remotes.into(),
+            candidates: candidates.into(),
             flows: (0..if checks.is_empty() { 0 } else { PORTS })
                 .map(|_| AtomicU32::new(0))
                 .collect(),
@@ -262,21 +302,66 @@ impl Findings {
         })
     }
 
-    pub(super) fn set_state(&self, check: usize, backend: usize, health: &Health) {
+    /// Returns the number of backends that have a check, which is also the index of the first candidate's remote.
+    pub(super) fn backend_count(&self) -> usize {
+        self.remotes.len() - self.candidates.len()
+    }
+
+    /// Returns whether a check's results are for the address that a shard has for a backend.
+    pub(crate) fn covers(&self, check: usize, backend: u16, known: &BackendCounts) -> bool {
+        let remote = self.remotes_of(check).get(usize::from(backend));
+        remote.is_some_and(|remote| Some(remote.resolved()) == known.resolved())
+    }
+
+    fn candidate(&self, pool: u16, backend: u16) -> Option<(&Candidate, &Remote)> {
+        let mut all = self.candidates.iter().zip(&self.remotes[self.backend_count()..]);
+        all.find(|(own, _)| self.checks[own.check].pool == pool && own.backend == backend.into())
+    }
+
+    /// Starts to check the address that a backend gets next, unless that has begun. Only the main worker calls this.
+    pub(crate) fn set_candidate(&self, pool: u16, backend: u16, address: Endpoint) {
+        if let Some((candidate, remote)) = self.candidate(pool, backend)
+            && remote.resolved() != address
+        {
+            candidate.state.store(0, Ordering::Relaxed);
+            remote.resolve(address);
+        }
+    }
+
+    /// Returns whether the address that a backend gets next has passed its check, or `None` if that is not known.
+    pub(crate) fn candidate_result(
+        &self,
+        pool: u16,
+        backend: u16,
+        address: Endpoint,
+    ) -> Option<bool> {
+        let Some((candidate, remote)) = self.candidate(pool, backend) else {
+            return self.checks.iter().all(|check| check.pool != pool).then_some(true);
+        };
+        let state = candidate.state.load(Ordering::Relaxed);
+        (remote.resolved() == address && state != 0).then_some(state != DOWN)
+    }
+
+    /// Publishes the health of an entry of `remotes`.
+    pub(super) fn set_state(&self, remote: usize, check: usize, health: &Health) {
         let state = match (health.verdict(), health.is_up) {
             (Some(true), _) => UP,
             (Some(false), _) => DOWN,
             (None, Some(true)) => PASSED,
             (None, _) => 0,
         };
-        self.backends[check][backend].store(state, Ordering::Relaxed);
+        let cell = match remote.checked_sub(self.backend_count()) {
+            None => &self.backends[check][remote - self.ranges[check].start],
+            Some(candidate) => &self.candidates[candidate].state,
+        };
+        cell.store(state, Ordering::Relaxed);
     }
 
     fn remotes_of(&self, check: usize) -> &[Remote] {
         &self.remotes[self.ranges[check].clone()]
     }
 
-    /// Returns, for each entry of `remotes`, the index of the same backend and pool in `earlier`. If the pool listed
+    /// Returns, for each backend in `remotes`, the index of the same backend and pool in `earlier`. If the pool listed
     /// the backend more than once, the first entry with the same name is used, or else the first entry.
     pub(super) fn indices_in(&self, earlier: &Findings) -> Vec<Option<usize>> {
         let mut checks = BTreeMap::new();
@@ -332,17 +417,24 @@ impl Findings {
         remote.is_some_and(|remote| remote.endpoint() == flow.remote)
     }
 
-    /// Updates the addresses of backends that are configured by host name. `addresses` returns the logged addresses of
-    /// a pool's backends. An address is unspecified while the name is unresolved.
-    pub(crate) fn update_addresses<A: IntoIterator<Item = Addr>>(
+    /// Updates the addresses of backends that are configured by host name. `known` returns a pool's backends in a shard.
+    pub(crate) fn update_addresses<A: IntoIterator<Item = BackendCounts>>(
         &self,
-        addresses: impl Fn(u16) -> A,
+        known: impl Fn(u16) -> A,
     ) {
         for (index, check) in self.checks.iter().enumerate() {
-            for (remote, addr) in self.remotes_of(index).iter().zip(addresses(check.pool)) {
-                if addr != remote.endpoint().addr {
-                    remote.set_addr(addr);
+            let backends = self.remotes_of(index).iter().zip(&self.backends[index]);
+            for ((remote, state), known) in backends.zip(known(check.pool)) {
+                let address = known.resolved().unwrap_or(UNRESOLVED);
+                let is_replaced = remote.resolved().addr.is_host();
+                if address == remote.resolved() {
+                    continue;
                 }
+
+                if is_replaced {
+                    state.store(0, Ordering::Relaxed);
+                }
+                remote.resolve(address);
             }
         }
     }

@@ -16,7 +16,7 @@ mod tests;
 
 pub use command::CommandJob;
 pub use fault::{Excerpt, Fault};
-pub use findings::Findings;
+pub use findings::{Findings, UNRESOLVED};
 pub use https::NoVerification;
 pub use marks::{Mark, Marks};
 pub use prober::Finding;

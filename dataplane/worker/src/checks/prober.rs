@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use contract::Outcomes;
-use engine::addr::{Addr, Endpoint};
+use engine::addr::Endpoint;
 use engine::content::Content;
 use engine::egress::Egress;
 use engine::service::ByteStream;
@@ -17,7 +17,7 @@ use engine::wire::segment::Segment;
 use super::command::CommandJobs;
 use super::dialog::{self, MAX_RESPONSE_LEN, Verdict};
 use super::fault::{Excerpt, Fault};
-use super::findings::{FIRST_PORT, Findings, PORTS};
+use super::findings::{FIRST_PORT, Findings, PORTS, UNRESOLVED};
 use super::health::Health;
 use super::https::{Session, TlsJobs};
 use super::{CheckKind, PoolCheck};
@@ -75,7 +75,7 @@ struct Target {
     /// The messages to send, in order.
     messages: Box<[Vec<u8>]>,
     /// The most recently checked address. `health` applies only to this address.
-    addr: Addr,
+    addr: Endpoint,
     uses_tls: bool,
     /// The TLS session, unless the TLS thread is currently processing it.
     session: Option<Box<Session>>,
@@ -129,6 +129,10 @@ impl Prober {
             }
         }
 
+        for candidate in &findings.candidates {
+            targets.push(Target::new(&findings, targets.len(), candidate.check, candidate.backend));
+        }
+
         let config = config(targets.len() as u32, seed);
         Prober {
             owners: vec![NO_OWNER; config.max_connections as usize].into(),
@@ -155,24 +159,22 @@ impl Prober {
     /// Copies the results of another prober for the backends that both have. If the check has changed, only an "up"
     /// result is copied, so a backend that was down must first pass the new check.
     pub fn inherit_results(&mut self, other: Option<&Prober>) {
-        self.targets.iter_mut().for_each(|target| target.is_new = true);
+        let backends = self.findings.backend_count();
+        self.targets[..backends].iter_mut().for_each(|target| target.is_new = true);
         let Some(other) = other else { return };
         self.next_port = other.next_port;
         let indices = self.findings.indices_in(&other.findings);
-        for ((target, remote), index) in
-            self.targets.iter_mut().zip(&self.findings.remotes).zip(indices)
-        {
+        for (own, index) in indices.into_iter().enumerate() {
             let Some(index) = index else { continue };
-            let earlier = &other.targets[index];
+            let (target, earlier) = (&mut self.targets[own], &other.targets[index]);
             target.is_new = earlier.is_new;
-            let new = (&self.findings.checks[target.check].kind, remote.endpoint().port);
-            let old = (
-                &other.findings.checks[earlier.check].kind,
-                other.findings.remotes[index].endpoint().port,
-            );
+            let new = (&self.findings.checks[target.check].kind, self.findings.remotes[own].port);
+            let old =
+                (&other.findings.checks[earlier.check].kind, other.findings.remotes[index].port);
             if earlier.health.is_up == Some(true) || new == old {
                 (target.health, target.addr) = (earlier.health, earlier.addr);
-                self.findings.set_state(target.check, target.backend, &target.health);
+                self.findings.remotes[own].resolve(earlier.addr);
+                self.findings.set_state(own, target.check, &target.health);
             }
         }
     }
@@ -180,16 +182,17 @@ impl Prober {
     /// Makes the first results of the current backends subject to `rise` and `fall`. Otherwise one failed check on a
     /// restarted node could end the connections to a backend that the cluster has found healthy.
     pub fn require_confirmation(&mut self) {
-        for (target, remote) in self.targets.iter_mut().zip(&self.findings.remotes) {
-            target.move_to(remote.endpoint().addr);
+        for (index, target) in self.targets[..self.findings.backend_count()].iter_mut().enumerate()
+        {
             target.health.needs_confirmation = true;
-            self.findings.set_state(target.check, target.backend, &target.health);
+            self.findings.set_state(index, target.check, &target.health);
         }
     }
 
     /// Calls `report` once for each backend that a reload has added, when its first result is known.
     pub fn take_first_results(&mut self, mut report: impl FnMut(u16, u16, Option<Fault>)) {
-        for target in self.targets.iter_mut().filter(|target| target.is_new) {
+        let backends = &mut self.targets[..self.findings.backend_count()];
+        for target in backends.iter_mut().filter(|target| target.is_new) {
             let Some(is_up) = target.health.verdict() else { continue };
             target.is_new = false;
             let fault = target.health.fault.filter(|_| !is_up);
@@ -197,15 +200,35 @@ impl Prober {
         }
     }
 
-    /// Schedules an immediate check of the backends whose host names have a new address.
+    /// Discards the results for addresses that have been replaced, and checks the new ones at once.
     pub fn check_new_addresses(&mut self, now_us: u64) {
-        for (target, remote) in self.targets.iter_mut().zip(&self.findings.remotes) {
-            let addr = remote.endpoint().addr;
-            let is_idle = target.running.is_none() && target.due_us != u64::MAX;
-            if is_idle && target.addr != addr && addr.is_host() {
-                (target.due_us, self.due_us) = (now_us, now_us);
+        for index in 0..self.targets.len() {
+            let address = self.findings.remotes[index].resolved();
+            // A command cannot be abandoned, so its result is discarded instead.
+            if self.targets[index].addr == address || self.targets[index].due_us == u64::MAX {
+                continue;
             }
+
+            self.abandon(index);
+            let health = self.take_candidate_health(index, address);
+            let target = &mut self.targets[index];
+            (target.addr, target.health, target.is_new) = (address, health, true);
+            self.findings.set_state(index, target.check, &target.health);
+            (target.due_us, self.due_us) = (now_us, now_us);
         }
+    }
+
+    /// Returns what is known about the new address of a backend, and ends the check of its candidate.
+    fn take_candidate_health(&self, index: usize, address: Endpoint) -> Health {
+        let own = &self.targets[index];
+        let candidates = self.targets.iter().zip(&self.findings.remotes);
+        let found = candidates
+            .skip(self.findings.backend_count().max(index + 1))
+            .find(|(other, _)| (other.check, other.backend) == (own.check, own.backend));
+
+        let Some((candidate, remote)) = found else { return Health::default() };
+        remote.resolve(UNRESOLVED);
+        if candidate.addr == address { candidate.health } else { Health::default() }
     }
 
     /// Sets the number of times that this node has [lost frames](crate::FrameLoss).
@@ -289,15 +312,22 @@ impl Prober {
     /// Abandons the running checks. Used while the node must not send, since their results would be meaningless.
     pub fn pause(&mut self, now_us: u64) {
         for index in 0..self.targets.len() {
-            let Some(Running { id, end, .. }) = self.targets[index].running.take() else {
-                continue;
-            };
-            self.targets[index].due_us = self.next_start_us(now_us, index);
-            if end.is_none() {
-                self.owners[id.0 as usize] = NO_OWNER;
-                self.shard.stream(id).iter_mut().for_each(ByteStream::abort);
+            if self.abandon(index) {
+                self.targets[index].due_us = self.next_start_us(now_us, index);
             }
         }
+    }
+
+    /// Ends a target's running check without a result. Returns whether there was one.
+    fn abandon(&mut self, index: usize) -> bool {
+        let Some(Running { id, end, .. }) = self.targets[index].running.take() else {
+            return false;
+        };
+        if end.is_none() {
+            self.owners[id.0 as usize] = NO_OWNER;
+            self.shard.stream(id).iter_mut().for_each(ByteStream::abort);
+        }
+        true
     }
 
     /// Aborts all running checks immediately and sends RSTs to the backends.
@@ -315,7 +345,7 @@ impl Prober {
         now_us: u64,
         is_down: impl Fn(u16, usize) -> Option<bool>,
     ) -> impl Iterator<Item = Finding> {
-        self.targets.iter().map(move |target| {
+        self.targets[..self.findings.backend_count()].iter().map(move |target| {
             let pool = self.findings.checks[target.check].pool;
             let agrees = |is_up: &bool| is_down(pool, target.backend) != Some(*is_up);
             Finding {
@@ -331,7 +361,9 @@ impl Prober {
     /// Summarizes the results that the other nodes have had enough time to detect too.
     pub fn settled_outcomes(&self, now_us: u64) -> Outcomes {
         let mut outcomes = Outcomes::default();
-        for (index, Target { health, .. }) in self.targets.iter().enumerate() {
+        for (index, Target { health, .. }) in
+            self.targets[..self.findings.backend_count()].iter().enumerate()
+        {
             if let Some(passed) = health.settled(now_us, self.check(index)) {
                 outcomes.add(index, passed);
             }
@@ -403,7 +435,8 @@ impl Prober {
         let target = &self.targets[index];
         let tls_busy = target.uses_tls && target.session.is_none();
         let remote = self.findings.remotes[index].endpoint();
-        let is_resolved = remote.addr.is_host();
+        let is_resolved =
+            remote.addr.is_host() && target.addr == self.findings.remotes[index].resolved();
 
         // Schedule the next check first, in case this one is skipped.
         self.targets[index].due_us = self.next_start_us(now_us, index);
@@ -412,8 +445,6 @@ impl Prober {
         }
 
         let target = &mut self.targets[index];
-        target.move_to(remote.addr);
-        self.findings.set_state(target.check, target.backend, &target.health);
         target.next_us = target.due_us;
 
         if matches!(self.findings.checks[target.check].kind, CheckKind::Command { .. }) {
@@ -507,8 +538,10 @@ impl Prober {
     fn record_result(&mut self, now_us: u64, index: usize, result: Result<(), Fault>) {
         let target = &mut self.targets[index];
         let check = &self.findings.checks[target.check];
-        target.health.record(now_us, result, check);
-        self.findings.set_state(target.check, target.backend, &target.health);
+        if target.addr == self.findings.remotes[index].resolved() {
+            target.health.record(now_us, result, check);
+            self.findings.set_state(index, target.check, &target.health);
+        }
         if let Some(fast_us) = check.fast_us.filter(|_| target.health.is_changing()) {
             target.next_us = target.next_us.min(now_us + fast_us);
         }
@@ -714,7 +747,7 @@ impl Target {
             check,
             backend,
             messages,
-            addr: remote.endpoint().addr,
+            addr: remote.resolved(),
             uses_tls: session.is_some(),
             session: session.map(Box::new),
             due_us: 0,
@@ -722,14 +755,6 @@ impl Target {
             running: None,
             health: Health::default(),
             is_new: false,
-        }
-    }
-
-    /// Discards the results if they are for another address.
-    fn move_to(&mut self, addr: Addr) {
-        self.is_new |= !self.addr.is_host();
-        if std::mem::replace(&mut self.addr, addr) != addr {
-            self.health = Health::default();
         }
     }
 }

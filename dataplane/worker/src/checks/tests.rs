@@ -6,6 +6,7 @@ use std::sync::Arc;
 use engine::addr::{Addr, Endpoint, Flow};
 use engine::content::Content;
 use engine::egress::{Egress, Outgoing};
+use engine::pool::BackendCounts;
 use engine::service::ByteStream;
 use engine::service::external::Events;
 use engine::settings::{PoolSettings, ProxyHeader, ServiceKind, ServiceSettings, SettingsBuilder};
@@ -591,25 +592,26 @@ fn health_state_is_reset_when_the_address_changes() {
         (backend.host, backend.place) = ("web.example.org".into(), index);
     }
     let mut world = World::with_pool(check(CheckKind::Connect), pool, Script::default());
-    let resolve_to = |world: &World, first: Option<&str>| {
+    let resolve_to = |world: &mut World, first: Option<&str>| {
         let first = first.map_or(Addr::UNSPECIFIED_IPV4, |addr| addr.parse().unwrap());
-        let addresses = [first, Addr::UNSPECIFIED_IPV4];
-        world.findings.update_addresses(|_| addresses);
+        let known = BackendCounts { addr: Some(first).filter(Addr::is_host), ..Default::default() };
+        world.findings.update_addresses(|_| [known, BackendCounts::default()]);
+        world.prober.check_new_addresses(world.now_us);
     };
     let states = |world: &World| world.findings.pools().next().unwrap().1.collect::<Vec<_>>();
     world.run_for(900_000);
     assert_eq!(states(&world), [None, None]);
     assert!(!world.findings.all_are_down(0), "a pool without resolved backends is not down");
-    resolve_to(&world, Some(BACKEND));
+    resolve_to(&mut world, Some(BACKEND));
     world.run_for(900_000);
     assert_eq!(states(&world), [Some(true), None]);
     // The new address is unresponsive, and the first check of a new address sets its state immediately.
     world.script.is_dead = true;
-    resolve_to(&world, Some("10.77.0.77"));
+    resolve_to(&mut world, Some("10.77.0.77"));
     world.run_for(1_900_000);
     assert_eq!(states(&world), [Some(false), None]);
     assert!(world.findings.all_are_down(0), "the unresolved backend must be ignored");
-    resolve_to(&world, None);
+    resolve_to(&mut world, None);
     assert!(!world.findings.all_are_down(0));
 }
 
@@ -739,6 +741,6 @@ fn results_are_lacking_until_every_backend_has_one() {
     // The backend that has passed may be drained.
     findings.set_state(0, 0, &passed);
     assert!(findings.lacks_results());
-    findings.set_state(0, 1, &passed);
+    findings.set_state(1, 0, &passed);
     assert!(!findings.lacks_results());
 }

@@ -59,6 +59,11 @@ impl<N: Nic> Group<N> {
                     let accepted = self.replica.queue_command(command);
                     let _gone = reply_to.try_send(accepted);
                 }
+                Query::Candidate((pool, backend), address, reply_to) => {
+                    let checks = &self.replica.config.checks;
+                    checks.set_candidate(pool, backend, address);
+                    let _gone = reply_to.try_send(checks.candidate_result(pool, backend, address));
+                }
                 Query::RemovedBackend(command, reply_to) => {
                     let accepted = self.replica.queue_for_removed(&command);
                     let _gone = reply_to.try_send(accepted);
@@ -131,6 +136,7 @@ impl<N: Nic> Group<N> {
         });
         let sessions_open = channels.iter().filter(|channel| channel.session.is_open()).count();
         let unconfirmed = channels.iter().map(|channel| channel.session.unconfirmed_since_us());
+        let (logged, committed) = self.replica.log.logged_and_committed();
 
         let conflict = self.replica.ownership.conflict.as_ref();
         let conflicting_host = conflict.and_then(|conflict| conflict.conflicting_host(now_us));
@@ -159,6 +165,8 @@ impl<N: Nic> Group<N> {
             sessions: sessions.collect(),
             sessions_open,
             unconfirmed_since_us: unconfirmed.fold(None, earliest),
+            logged: logged.0,
+            committed: committed.0,
             shards: self.replica.shards.slots.iter().map(shard_summary).collect(),
             neighbors: io.ports.lan.neighbors.known(),
             transfer_pause_ns: self.replica.transfer_pause_ns,

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use arrayvec::ArrayVec;
 use contract::{Outcomes, Path};
-use engine::addr::{Addr, Flow};
+use engine::addr::Flow;
 use engine::shard::Shard;
 use engine::wire::Checksums;
 use engine::wire::ethernet;
@@ -212,9 +212,7 @@ impl<F: Frame> Monitor<F> {
 
     /// Directs the checks to the backend addresses that `shard` uses.
     fn adopt_addresses(&mut self, now_us: u64, shard: &Shard) {
-        self.findings.update_addresses(|pool| {
-            shard.backends_of(pool).map(|backend| backend.addr.unwrap_or(Addr::UNSPECIFIED_IPV4))
-        });
+        self.findings.update_addresses(|pool| shard.backends_of(pool));
         if let Some(checker) = &mut self.checker {
             checker.prober.check_new_addresses(now_us);
         }

@@ -65,7 +65,12 @@ pub fn run(args: &Args) -> bool {
     for case in &args.cases {
         let pool =
             |name, port, keys| Service::relay(name, port).to(&["a", "b"], port).pool_keys(keys);
-        let http = format!("replay = true\n{}", if case == "machines" { CHECKS } else { "" });
+        // Resending most of the large file would take longer than `replay_pause_ms`.
+        let http = format!(
+            "replay = true\nreplay_ranges = {}\n{}",
+            case != "differs",
+            if case == "machines" { CHECKS } else { "" }
+        );
         let ssh = pool("ssh", 2222, "replay = 'plain'\nreplay_kib = 1024");
         if case != "proxies" {
             lab = lab.serving(format!(
@@ -246,8 +251,8 @@ fn differs(lab: &Lab) -> [(String, bool); 2] {
     let mut content = lab.read(&other);
     content[1000] ^= 1;
     std::fs::write(lab.scratch(&other), content).unwrap();
-    // nginx derives its ETag from the length and the modification time in seconds.
-    lab.sh(&format!("touch -d '+1 second' {other}"));
+    // nginx derives its ETag from the length and the modification time, so only the content differs.
+    lab.sh(&format!("touch -r differs-{} {other}", first.host));
     first.signal(Signal::KILL);
     download.reach(u64::MAX);
     let is_reset =

@@ -42,7 +42,7 @@ const EXEMPT: &[(&str, &str)] = &[
          pool.check_user pool.check_ca_file",
         "A check's protocol runs outside the log, and a shard sees only its result.",
     ),
-    ("backend.servers", "Worlds have no name server."),
+    ("backend.servers pool.name_server", "Worlds have no name server."),
 ];
 
 /// Returns each key of the schema as `table.key`.
@@ -164,6 +164,7 @@ impl Values {
                 ("replay", &pool.replay().map(|it| it.is_http)),
                 ("replay_kib", &pool.replay().unwrap_or_default().max_kib),
                 ("replay_validators", &pool.replay().unwrap_or_default().compares_validators),
+                ("replay_ranges", &pool.replay().unwrap_or_default().resumes_ranges),
                 ("connect_timeout_ms", &pool.connect_timeout_us),
                 ("max_connections", &pool.backends[0].max_connections),
                 ("queue_ms", &pool.queue_us),

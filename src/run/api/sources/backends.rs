@@ -258,24 +258,30 @@ impl Sources {
         self.wait_until(group, |summaries| summaries.iter().all(is_applied))
     }
 
-    /// Polls a group's workers until `is_done`. Returns false if this node is not the primary.
+    /// Polls a group's workers until `is_done` holds for a state that the backups have confirmed. Like a packet, the
+    /// reply must not promise what a takeover could undo. Returns false if this node is not the primary.
     fn wait_until(
         &self,
         group: usize,
         is_done: impl Fn(&[Summary]) -> bool,
     ) -> Result<bool, Unavailable> {
         let deadline = Instant::now() + QUERY_TIMEOUT;
+        let mut done_at: Option<Vec<u64>> = None;
         loop {
             let summaries = self.summaries_of(group)?;
             if !summaries.iter().all(|summary| summary.serving) {
                 return Ok(false);
             }
-            if is_done(&summaries) {
+            if done_at.is_none() && is_done(&summaries) {
+                done_at = Some(summaries.iter().map(|summary| summary.logged).collect());
+            }
+            let is_committed = |(summary, logged): (&Summary, &u64)| summary.committed >= *logged;
+            if done_at.as_ref().is_some_and(|at| summaries.iter().zip(at).all(is_committed)) {
                 return Ok(true);
             }
             if Instant::now() > deadline {
-                let message =
-                    "the command is waiting for the replication link; see 'holdfast status'";
+                let message = "no backup has confirmed the command, so a takeover may undo it; see `holdfast status`, and repeat \
+                     the command";
                 return Err(Unavailable(message.into()));
             }
             thread::sleep(Duration::from_millis(5));

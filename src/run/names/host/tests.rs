@@ -2,22 +2,20 @@
 
 use super::*;
 
-const SERVER: &str = "10.0.0.1";
-const A: Rtype = Rtype::A;
-const AAAA: Rtype = Rtype::AAAA;
+const A: RecordType = RecordType::A;
+const AAAA: RecordType = RecordType::AAAA;
 
-fn response(addresses: &[&str], code: Rcode) -> Result<Response, String> {
+fn found(addresses: &[&str]) -> Result<Response, String> {
     Ok(Response {
         name: String::new(),
-        server: SERVER.parse().ok(),
-        code,
-        addresses: addresses.iter().map(|it| it.parse().unwrap()).collect(),
+        exists: true,
+        addresses: addresses.iter().map(|ip| SocketAddr::new(ip.parse().unwrap(), 0)).collect(),
         ttl: (!addresses.is_empty()).then_some(Duration::from_secs(60)),
     })
 }
 
-fn found(addresses: &[&str]) -> Result<Response, String> {
-    response(addresses, Rcode::NOERROR)
+fn missing() -> Result<Response, String> {
+    Ok(Response::default())
 }
 
 fn failed() -> Result<Response, String> {
@@ -41,15 +39,17 @@ impl Fixture {
         Fixture { host: Host::new(&[A, AAAA]), now: Instant::now() }
     }
 
-    fn record(&mut self, kind: Rtype, result: Result<Response, String>) -> &mut Fixture {
+    fn record(&mut self, kind: RecordType, result: Result<Response, String>) -> &mut Fixture {
         self.host.record(kind, result, misplaced, self.now);
         self
     }
 
     /// Returns the addresses for a backend whose previous address was `known`.
     fn addresses(&self, known: &str) -> Vec<String> {
-        let known: Vec<Addr> = known.parse().into_iter().collect();
-        self.host.addresses(&known, None).iter().map(ToString::to_string).collect()
+        let known =
+            Vec::from_iter(known.parse::<engine::addr::Addr>().map(|addr| Endpoint::new(addr, 0)));
+        let addresses = self.host.addresses(&known, None, self.now);
+        addresses.iter().map(|address| address.addr.to_string()).collect()
     }
 }
 
@@ -67,6 +67,18 @@ fn failed_lookup_keeps_previous_addresses() {
     fixture.record(A, found(&[]));
     assert_eq!(fixture.addresses("10.77.0.21"), ["fd77::21"]);
     assert_eq!(fixture.host.new_fault(), None);
+}
+
+#[test]
+fn only_a_deleted_name_loses_its_addresses() {
+    for (result, remaining) in [(missing(), 0), (found(&[]), 0), (failed(), 1)] {
+        let mut fixture = Fixture::new();
+        fixture.record(A, found(&["10.77.0.21"])).record(AAAA, failed()).record(A, result.clone());
+        fixture.now += GRACE - RETRY_DELAY;
+        assert_eq!(fixture.record(A, result).addresses("10.77.0.21").len(), 1);
+        fixture.now += RETRY_DELAY;
+        assert_eq!(fixture.addresses("10.77.0.21").len(), remaining);
+    }
 }
 
 #[test]
@@ -92,9 +104,7 @@ fn invalid_backend_address_is_rejected() {
             .record(A, found(&[invalid]));
         assert_eq!(fixture.addresses("10.77.0.21"), ["10.77.0.21"], "{invalid}");
         let fault = fixture.host.new_fault().unwrap();
-        assert!(
-            fault.starts_with(&format!("name server 10.0.0.1 returned {invalid}, but that is "))
-        );
+        assert!(fault.starts_with(&format!("it has the address {invalid}, but that is ")));
         fixture.record(A, found(&[invalid, "10.77.0.22"]));
         assert_eq!(fixture.addresses("10.77.0.21"), ["10.77.0.22"], "{invalid}");
     }
@@ -103,14 +113,14 @@ fn invalid_backend_address_is_rejected() {
 #[test]
 fn fault_includes_the_response_code() {
     let mut fixture = Fixture::new();
-    fixture.record(A, response(&[], Rcode::NXDOMAIN));
+    fixture.record(A, missing());
     assert_eq!(fixture.host.new_fault(), None, "the name may still have IPv6 addresses");
-    fixture.record(AAAA, response(&[], Rcode::NXDOMAIN));
-    assert_eq!(fixture.host.new_fault().unwrap(), "name server 10.0.0.1 returned NXDOMAIN");
+    fixture.record(AAAA, missing());
+    assert_eq!(fixture.host.new_fault().unwrap(), "the name does not exist (NXDOMAIN)");
     assert!(fixture.host.is_unknown());
     fixture.record(A, found(&["10.77.0.21"]));
     assert_eq!(fixture.host.new_fault(), None);
-    fixture.record(A, response(&[], Rcode::NXDOMAIN));
+    fixture.record(A, missing());
     assert!(
         fixture.host.new_fault().is_some(),
         "the error is reported again after a successful lookup"

@@ -9,7 +9,7 @@ use super::version::Version;
 use super::work::Work;
 use crate::buffer::{Buffers, Chain, Pool, SendQueue};
 use crate::digest::Digest;
-use crate::settings::Replay;
+use crate::settings::{Replay, ReplaySettings};
 use crate::snapshot::{Reader, Snapshot, SnapshotError, Writer};
 use crate::tcp::stream::blocks_for;
 
@@ -202,7 +202,7 @@ impl Journal {
     pub fn read(
         &mut self,
         from: &Chain,
-        compares_validators: bool,
+        settings: &ReplaySettings,
         pool: &mut Pool,
         scratch: &mut [u8],
         work: &mut Work,
@@ -210,7 +210,7 @@ impl Journal {
         let action = match (&mut self.reading.body, &mut self.delivery) {
             (Some(body), Some(delivery)) => delivery.read(body, from, pool, work)?,
             _ if from.is_empty() => Action::Wait,
-            _ => self.read_head(from, compares_validators, pool, scratch, work)?,
+            _ => self.read_head(from, settings, pool, scratch, work)?,
         };
         if self.is_finished() && !self.last {
             self.pop_request(pool);
@@ -221,7 +221,7 @@ impl Journal {
     fn read_head(
         &mut self,
         from: &Chain,
-        compares_validators: bool,
+        settings: &ReplaySettings,
         pool: &Pool,
         scratch: &mut [u8],
         work: &mut Work,
@@ -250,7 +250,7 @@ impl Journal {
             return Err(Cause::Upgrade);
         }
 
-        let action = self.accept_head(&response, head.len(), request, compares_validators)?;
+        let action = self.accept_head(&response, head.len(), request, settings)?;
         self.reading = Reading {
             searched: 0,
             body: response.body,
@@ -268,7 +268,7 @@ impl Journal {
         response: &Response<'_>,
         len: usize,
         request: Request,
-        compares_validators: bool,
+        settings: &ReplaySettings,
     ) -> Result<Action, Cause> {
         // Only an interim response has no body position.
         let Some(body) = response.body else {
@@ -281,8 +281,11 @@ impl Journal {
 
         // The client already has an earlier backend's head, and still lacks part of that body.
         if let Some(delivery) = &mut self.delivery {
-            let is_resumed =
-                delivery.version.check(response, delivery.sent_len(), compares_validators)?;
+            let is_resumed = delivery.version.check(
+                response,
+                delivery.sent_len(),
+                settings.compares_validators,
+            )?;
             if body == Body::DONE {
                 return Err(Cause::Body);
             }
@@ -293,7 +296,8 @@ impl Journal {
         if response.fields.is_live && body != Body::DONE {
             return Err(Cause::LiveStream);
         }
-        let version = Version::of(response, request, compares_validators);
+        let version = Version::of(response, request, settings.compares_validators);
+        let version = if settings.resumes_ranges { version } else { version.without_range() };
         self.delivery = Some(Delivery::new(version, body));
         self.last = response.closes;
         Ok(Action::Pass(len))

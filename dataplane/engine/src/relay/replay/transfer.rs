@@ -12,6 +12,7 @@ use crate::relay::replay::work::end_turn;
 use crate::relay::replay::{backend_leg, drop_journal, end_coverage, replay_limits, set_coverage};
 use crate::service::relay::Why;
 use crate::settings::Replay;
+use crate::settings::ReplaySettings;
 use crate::tcp::stream::blocks_for;
 use crate::tcp::tcb::{Tcb, TcbFlags};
 use crate::tcp::{State, context, sizing};
@@ -86,7 +87,7 @@ pub(super) fn forward_responses(
     backend: u32,
     all: bool,
 ) -> bool {
-    let compares_validators = replay_limits(cx, client).compares_validators;
+    let settings = replay_limits(cx, client);
     let Some((source, target)) = cx.slots.pair_mut(backend, client) else { return false };
     if !accepts_data(target) {
         drop_journal(cx, client);
@@ -104,7 +105,7 @@ pub(super) fn forward_responses(
     let queued = target.send.len();
     let max_queued = if all { u64::MAX } else { limit };
     let buffers = &mut context.shared.buffers;
-    let stop = pump(&mut covered, source, target, max_queued, compares_validators, buffers);
+    let stop = pump(&mut covered, source, target, max_queued, &settings, buffers);
     let consumed = received - source.recv.len();
     let forwarded = target.send.len() - queued;
 
@@ -228,7 +229,7 @@ fn pump(
     backend: &mut Tcb,
     client: &mut Tcb,
     max_queued: u64,
-    compares_validators: bool,
+    settings: &ReplaySettings,
     buffers: &mut Buffers,
 ) -> Stop {
     let Covered { journal, scratch, work, .. } = covered;
@@ -244,7 +245,7 @@ fn pump(
             return Stop::Deferred;
         }
 
-        match journal.read(&backend.recv, compares_validators, &mut buffers.blocks, scratch, work) {
+        match journal.read(&backend.recv, settings, &mut buffers.blocks, scratch, work) {
             Err(cause) => return Stop::Failed(cause),
             Ok(Action::Skip(len)) => backend.recv.consume(&mut buffers.blocks, len),
             Ok(Action::Insert(framing)) => {

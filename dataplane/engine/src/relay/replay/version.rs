@@ -107,6 +107,11 @@ fn shorten(hash: u64) -> u32 {
 }
 
 impl Version {
+    /// Returns the version of a response that can be repeated, but not resumed.
+    pub fn without_range(self) -> Version {
+        Version { resume: None, ..self }
+    }
+
     pub fn of(response: &Response<'_>, request: Request, compares_validators: bool) -> Version {
         let Response { status, fields, .. } = response;
         let validator = Validator::of(fields);

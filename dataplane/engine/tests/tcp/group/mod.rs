@@ -154,7 +154,7 @@ fn new_writer_gets_no_client_until_every_shard_has_confirmed() {
 fn writer_that_moves_or_is_removed_loses_its_connections() {
     let mut rig = rig(2, |it| it.pools[0].balance = Balance::SingleWriter { failback: false });
     rig.connect(8);
-    rig.change(0, BackendChange::Address(backend_addr(2).into()));
+    rig.change(0, BackendChange::Address(engine::addr::Endpoint::new(backend_addr(2), 0)));
     rig.connect(8);
     assert_eq!(rig.spread(), [0, 0, 8]);
     rig.config.pools[0].backends.remove(0);

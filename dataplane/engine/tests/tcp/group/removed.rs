@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use engine::addr::{Addr, Endpoint};
 use engine::settings::{Balance, PoolMode, SettingsBuilder, StandbySettings};
 use engine::shard::{BackendChange, BackendUpdate, ForwardChange};
 use engine::time::Instant;
 
 use super::rig::Rig;
-use super::{limit_backends, rig};
+use super::{backend_addr, limit_backends, rig};
 use crate::support::{Recorder, reload, restore};
 
 const MODES: [PoolMode; 2] = [PoolMode::Relay, PoolMode::Forward];
@@ -157,11 +158,11 @@ fn pool_returns_with_its_connections_and_the_same_weights_in_all_shards() {
 fn backend_with_a_host_name_is_recognized_before_it_is_resolved() {
     let mut rig = rig(2, |config| {
         config.pools[0].backends[0].host = "db.example.org".into();
-        config.pools[0].backends[0].endpoint.addr = engine::addr::Addr::UNSPECIFIED_IPV4;
+        config.pools[0].backends[0].endpoint.addr = Addr::UNSPECIFIED_IPV4;
         config.pools[0].backends[1].weight = 0;
     });
     let original = rig.config.clone();
-    rig.change(0, BackendChange::Address(super::backend_addr(0).into()));
+    rig.change(0, BackendChange::Address(Endpoint::new(backend_addr(0), 0)));
     rig.connect(3);
 
     remove_first(&mut rig);
@@ -169,6 +170,30 @@ fn backend_with_a_host_name_is_recognized_before_it_is_resolved() {
     rig.config = original;
     rig.reload();
     assert_eq!(configured(&mut rig), [3, 0]);
+}
+
+#[test]
+fn connections_stay_with_an_address_that_leaves_dns() {
+    for mode in MODES {
+        let mut rig = rig(2, |config| {
+            config.pools[0].mode = mode;
+            config.pools[0].backends[0].name = "db".into();
+            config.pools[0].backends[0].host = "db.example.org".into();
+            config.pools[0].backends[0].endpoint.addr = Addr::UNSPECIFIED_IPV4;
+            config.pools[0].backends[1].weight = 0;
+        });
+        let address = |index| BackendChange::Address(Endpoint::new(backend_addr(index), 0));
+        rig.change(0, address(0));
+        rig.connect(3);
+
+        rig.change(0, address(1));
+        rig.connect(1);
+        rig.fail_over();
+        assert_eq!((configured(&mut rig), removed(&mut rig)), (vec![1, 0], "back/db=3".into()));
+
+        rig.change(0, address(0));
+        assert_eq!((configured(&mut rig), removed(&mut rig)), (vec![3, 0], "back/db=1".into()));
+    }
 }
 
 #[test]
@@ -247,4 +272,15 @@ fn portable_snapshot_keeps_removed_backends() {
         rig.config = larger;
         assert_eq!(configured(&mut rig), [2; 3]);
     }
+}
+
+#[test]
+fn backend_that_a_reload_adds_starts_slowly() {
+    let mut rig = rig(2, |config| config.pools[0].slow_start_us = 60_000_000);
+    let with_both = rig.config.clone();
+    remove_first(&mut rig);
+    rig.config = with_both;
+    rig.reload();
+    rig.connect(12);
+    assert_eq!(configured(&mut rig), [0, 12]);
 }

@@ -40,10 +40,10 @@ pub(super) fn lines(kind: &CheckKind, address: &str) -> Vec<Vec<u8>> {
     match kind {
         CheckKind::Connect | CheckKind::Command { .. } => vec![],
         CheckKind::Http { method, path, host, .. } => {
-            vec![http::request(method, path, host.as_deref().unwrap_or(address))]
+            vec![http::request(method, path.expose(), host.as_deref().unwrap_or(address))]
         }
         CheckKind::Tls { host } => vec![tls::client_hello(host.as_deref())],
-        CheckKind::Expect { send, .. } => vec![send.0.clone()],
+        CheckKind::Expect { send, .. } => vec![send.expose().0.clone()],
         CheckKind::MySql { user } => mysql::lines(user),
         CheckKind::Postgres { user } => vec![postgres::startup(user)],
         CheckKind::Redis => vec![lines::PING.into()],
@@ -157,7 +157,7 @@ mod tests {
                 b"-", b"220-", b"\x30\x0c\x02\x01\x01\x61",
             ];
             for kind in [
-                CheckKind::Http { method, path, host: None, status, tls: None },
+                CheckKind::Http { method, path: contract::Credential::new(path), host: None, status, tls: None },
                 CheckKind::Tls { host: None },
                 CheckKind::MySql { user: user() },
                 CheckKind::Postgres { user: user() },

@@ -231,6 +231,15 @@ impl<F: Frame> WorkerLog<F> {
         confirmed_by_all(required.map(|channel| &channel.progress))
     }
 
+    /// Returns the LSN of the last batch, and the LSN up to which no takeover can undo the log. No batch may be open.
+    pub fn logged_and_committed(&self) -> (Lsn, Lsn) {
+        let logged = self.lsn.previous();
+        match self.gate.mode() {
+            GateMode::Confirmed => (logged, self.confirmed_by_all()),
+            GateMode::Open => (logged, logged),
+        }
+    }
+
     /// Returns the LSN confirmed by a majority of both the current and the next in-sync set.
     pub fn confirmed_by_majority(&self) -> Lsn {
         let mut logs = self.logs.iter().flatten();

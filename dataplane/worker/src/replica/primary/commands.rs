@@ -18,16 +18,21 @@ impl<N: Nic> Replica<N> {
         let serves = self.ownership.serves() && !self.is_quiescing();
         let slots = &mut self.shards.slots;
         let accepted = serves && slots.iter().all(|slot| slot.commands.remaining_capacity() >= 2);
-        let needs_check = matches!(command.change, BackendChange::Address(_))
-            && self.config.checks.checks.iter().any(|check| check.pool == command.pool);
+        // A new address gets no client until it has passed its check.
+        let needs_check = match command.change {
+            BackendChange::Address(new) if new.addr.is_host() => {
+                self.config.checks.candidate_result(command.pool, command.backend, new)
+                    != Some(true)
+            }
+            _ => false,
+        };
         for slot in slots.iter_mut().filter(|_| accepted) {
-            // A backend whose name has just been resolved is new, so it gets no client until it has passed its check.
-            if needs_check && slot.shard.makes_available(&command) {
-                slot.commands.push(BackendUpdate {
-                    change: BackendChange::Down,
-                    ends: false,
-                    ..command
-                });
+            let known = slot.shard.backends_of(command.pool).nth(command.backend.into());
+            let is_in_effect = known.and_then(|known| known.resolved()).map(BackendChange::Address)
+                == Some(command.change);
+
+            if needs_check && !is_in_effect {
+                slot.commands.push(BackendUpdate { change: BackendChange::Down, ..command });
             }
             slot.commands.push(command);
         }
@@ -84,7 +89,10 @@ impl<N: Nic> Replica<N> {
                 for (backend, known) in (0..).zip(backends) {
                     // If a pool no longer has a health check, all its backends count as up.
                     let is_up = found.as_mut().map_or(Some(true), |found| found.next().flatten());
-                    let Some(is_up) = is_up else { continue };
+                    // The shards get a new address before the checks do.
+                    let is_current =
+                        index.is_none_or(|check| findings.covers(check, backend, &known));
+                    let Some(is_up) = is_up.filter(|_| is_current) else { continue };
                     let has_changed = is_up == known.down;
                     let ends = !is_up && check.is_some_and(|check| check.resets);
                     // A backend that is added again starts as down, but with its old connections.

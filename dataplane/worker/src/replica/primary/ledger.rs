@@ -1,7 +1,6 @@
 //! Logs the inputs that a shard needs because of other shards: the wake-ups of its queues, and new writers. See
 //! `engine/src/group`.
 
-use contract::GateMode;
 use engine::shard::PoolUpdate;
 use replication::GateQueue;
 
@@ -56,11 +55,7 @@ impl<N: Nic> Replica<N> {
         if self.holds_syns() {
             return false;
         }
-        let (gate, logged) = (&self.log.gate, self.log.lsn.previous());
-        let confirmed = match gate.mode() {
-            GateMode::Confirmed => self.log.confirmed_by_all(),
-            GateMode::Open => logged,
-        };
+        let (gate, (logged, confirmed)) = (&self.log.gate, self.log.logged_and_committed());
         let waiting = GateQueue::ALL.into_iter().filter(|queue| gate.len_of(*queue) > 0);
         let sent = waiting.map(|queue| gate.last_released(queue)).fold(confirmed, Ord::min);
 

@@ -69,6 +69,9 @@ impl Script {
 pub fn replay_config(replay: Replay) -> SettingsBuilder {
     let mut config = relay_config(2).with(|it| it.pool_blocks = 256);
     config.pools[0].mode = crate::support::replay_mode(replay);
+    if let PoolMode::Replay(settings) = &mut config.pools[0].mode {
+        settings.resumes_ranges = true;
+    }
     config.services[0].clients.log = true;
     config
 }

@@ -70,6 +70,20 @@ fn different_strong_validator_ends_connection() {
 }
 
 #[test]
+fn by_default_an_equal_validator_does_not_replace_the_comparison() {
+    for (second, received, cause) in
+        [("abcdef", "abcdef", None), ("aXcXYZ", "abc", Some(ReplayCause::Body))]
+    {
+        let scripts = [serves(full(TAG, "abc"), Fin), serves(full(TAG, second), Stay)];
+        let mut scenario = Scenario::new(replay_config(Replay::Http), GET, scripts);
+        scenario.set_replay(|it| *it = Default::default());
+        scenario.run_ms(500);
+        assert_eq!(scenario.backends[1].received, GET.as_bytes());
+        assert_eq!((scenario.received(), scenario.cause()), (&*full(TAG, received), cause));
+    }
+}
+
+#[test]
 fn long_entity_tag_is_resumed_and_still_compared() {
     for (len, last, rest) in [(70, 'a', "def"), (3_000, 'a', "def"), (3_000, 'b', "")] {
         let tag = |last| format!("ETag: \"{}{last}\"", "a".repeat(len));
