@@ -56,7 +56,7 @@ fn removed_rows(lab: &Lab) -> Vec<String> {
 #[test]
 fn command_fails_while_no_backup_can_confirm_it() {
     let lab = Lab::up().set("LAB_EXTRA", relay(5432, "swmu", &[FIRST]));
-    lab.start_with(&[("LAB_DETECTION_MS", "10000"), ("LAB_LONE_START_MS", "100000")]);
+    lab.run_with(&[("LAB_DETECTION_MS", "10000"), ("LAB_LONE_START_MS", "100000")], &["start"]);
     let drain = || lab.try_holdfast("backends", "a", &["drain", "5432/server-0"]);
 
     lab.run(&["freeze", "b"]);
