@@ -21,6 +21,9 @@ impl World {
         if self.may_seem_down(start_ns, checked_ns) {
             return Some("lost: no reachable backend");
         }
+        if !options.is_stateless && self.backends_differ(&pool) {
+            return Some("lost: the backends disagree, which stops a stateful pool");
+        }
         // A stateless pool also avoids a backend for some time after it has refused connections.
         let failed = pool.clone().filter(|&it| self.backends.has_failed(&(it..it + 1), 0)).count();
         if failed > 1 {
@@ -38,9 +41,11 @@ impl World {
 
     /// Returns whether connections may become unprotected although no backend has failed.
     fn may_lose_standby(&self, pool: &Range<usize>) -> bool {
-        let variants: BTreeSet<_> =
-            self.plan.backends[pool.clone()].iter().map(|it| it.differs).collect();
-        variants.len() > 1 || self.plan.machines[0].shard.pool_blocks < AMPLE_BLOCKS
+        self.backends_differ(pool) || self.plan.machines[0].shard.pool_blocks < AMPLE_BLOCKS
+    }
+
+    fn backends_differ(&self, pool: &Range<usize>) -> bool {
+        self.plan.backends[pool.clone()].windows(2).any(|two| two[0].differs != two[1].differs)
     }
 
     /// Checks at the end that the right backends are stale, and that all shards agree.
