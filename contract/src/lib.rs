@@ -1,10 +1,12 @@
 //! Types shared by the control plane, replication and the workers: identifiers, the directive and report, the
-//! cluster keys, and the schedules of ARP and NDP messages. This crate depends on none of those components.
+//! record of decisions, the cluster keys, and the schedules of ARP and NDP messages. This crate depends on none of those
+//! components.
 
 pub mod aead;
 mod announcer;
 mod arp_budget;
 pub mod credential;
+pub mod decisions;
 pub mod directive;
 pub mod hop_tags;
 pub mod ids;

@@ -172,10 +172,13 @@ pub enum Event {
     /// stateful standby are paused. Action: Restore a majority of the voters, or promote this node if the other
     /// machines are down.
     WritersStopped,
+    /// This node cannot know which backend of a pool has the current data, so the pool serves no client. Action: Start
+    /// the node that served last, or choose the backend with `holdfast backends enable`.
+    PoolHeld { pool: String },
     /// No node holds the previous connections, so their clients are reset. Action: Find out why all nodes stopped.
     FreshStart { epoch: Epoch },
     /// This node was out of sync, and serves with the forwarded connections that it knew. Action: Repair the previous
-    /// primary, and repeat any recent `holdfast backends` command.
+    /// primary.
     SurvivorStarted { epoch: Epoch },
     /// An operator promoted this node, which serves without the register. Action: Restore the other machines.
     Promoted,
@@ -363,6 +366,10 @@ table! {
     WritersStopped => "writers_stopped", Error,
         "pools with a single writer or a stateful standby are paused, because this node cannot renew its role; restore \
          the register, or see `holdfast promote --help` if the other machines are down";
+    PoolHeld { pool } => "pool_held", Error,
+        "pool {pool} is held, because another node may have changed its writer or marked a backend as stale; start the \
+         node that served last, or run `holdfast backends enable {pool}/BACKEND` for the backend with the current data; \
+         once you have done that for one pool, the others need it too";
     Duplicate { peer, other } => "duplicate", Error,
         "two processes are running as node {peer}, with the incarnations {} and {other}; turn off the cloned machine or \
          the second process", peer.incarnation;

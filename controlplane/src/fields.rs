@@ -3,6 +3,7 @@
 //! Each field is a tag (u8), a length (u16) and a value. A reader skips unknown tags and any bytes at the end of a value,
 //! and uses the default for an unknown variant or a missing field. Only `REVISION` and `AVAILABILITY` are mandatory.
 
+use contract::decisions::Stamp;
 use contract::{Epoch, Outcomes};
 use serde::{Deserialize, Serialize};
 
@@ -22,6 +23,8 @@ const RELAYS: u8 = 7;
 const PROPOSAL: u8 = 8;
 const PATHS: u8 = 12;
 const AVAILABILITY: u8 = 13;
+const DECIDED: u8 = 14;
+const DOCUMENTS: u8 = 15;
 
 /// Marks a heartbeat of release 0.7.0 or later. Given a lower value, a primary of 0.7.0 turns features off.
 const REQUIRED_REVISION: u8 = 3;
@@ -52,6 +55,23 @@ pub struct Fields {
     /// The view that the sender, which is a learner, is waiting for.
     pub proposal: Option<ProposedView>,
     pub availability: Availability,
+    /// See [`View::decided`].
+    pub decided: Option<Stamp>,
+    /// `None` if the sender runs release 0.7.0, which keeps no record of decisions.
+    pub documents: Option<Announcement>,
+}
+
+/// The state of the documents that the sender shares with its peers.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Announcement {
+    /// The ID of the sender's record of decisions.
+    pub decisions: u64,
+    /// The ID of its client CAs and revocation lists, or 0 if it has none.
+    pub client_trust: u64,
+    /// The record is on the sender's disk, which no longer says that only the sender can have a current one.
+    pub is_stored: bool,
+    /// The sender is the primary, and its record is current.
+    pub is_author: bool,
 }
 
 /// What the peers need in order to continue without the sender, and the sender without them.
@@ -103,6 +123,7 @@ pub struct ProposedView {
     epoch: Epoch,
     /// The primary, followed by the in-sync set.
     nodes: [Option<NodeId>; 1 + MAX_IN_SYNC],
+    decided: Option<Stamp>,
 }
 
 impl From<&View> for ProposedView {
@@ -111,13 +132,14 @@ impl From<&View> for ProposedView {
             0 => view.primary,
             _ => view.in_sync.get(index - 1).copied(),
         };
-        ProposedView { epoch: view.epoch, nodes: std::array::from_fn(node) }
+        ProposedView { epoch: view.epoch, nodes: std::array::from_fn(node), decided: view.decided }
     }
 }
 
 impl From<ProposedView> for View {
-    fn from(ProposedView { epoch, nodes: [primary, in_sync @ ..] }: ProposedView) -> View {
-        View { epoch, primary, in_sync: in_sync.into_iter().flatten().collect() }
+    fn from(proposed: ProposedView) -> View {
+        let ProposedView { epoch, nodes: [primary, in_sync @ ..], decided } = proposed;
+        View { epoch, primary, in_sync: in_sync.into_iter().flatten().collect(), decided }
     }
 }
 
@@ -223,10 +245,19 @@ impl Fields {
         if self.relays {
             field(RELAYS, &[]);
         }
-        if let Some(ProposedView { epoch, nodes }) = self.proposal {
+        if let Some(ProposedView { epoch, nodes, decided }) = self.proposal {
             let mut out = Writer(Default::default());
             nodes.into_iter().for_each(|node| out.node(node));
-            field(PROPOSAL, &[&epoch.0.to_le_bytes(), &out.0]);
+            let decided = decided.map(stamp_bytes);
+            field(PROPOSAL, &[&epoch.0.to_le_bytes(), &out.0, decided.as_slice().as_flattened()]);
+        }
+
+        if let Some(stamp) = self.decided {
+            field(DECIDED, &[&stamp_bytes(stamp)]);
+        }
+        if let Some(own) = self.documents {
+            let ids = [own.decisions, own.client_trust].map(u64::to_le_bytes);
+            field(DOCUMENTS, &[ids.as_flattened(), &[own.is_stored, own.is_author].map(u8::from)]);
         }
     }
 
@@ -289,6 +320,16 @@ impl Fields {
             }
             RELAYS => self.relays = true,
             PROPOSAL => self.proposal = Some(read_proposal(value)?),
+            DECIDED => self.decided = Some(read_stamp(&mut Reader(value))?),
+            DOCUMENTS => {
+                let mut reader = Reader(value);
+                self.documents = Some(Announcement {
+                    decisions: reader.u64()?,
+                    client_trust: reader.u64()?,
+                    is_stored: reader.u8()? != 0,
+                    is_author: reader.u8()? != 0,
+                });
+            }
             // A newer release may send other fields.
             _ => {}
         }
@@ -327,5 +368,13 @@ fn read_proposal(value: &[u8]) -> Option<ProposedView> {
     for node in &mut nodes {
         *node = reader.node()?;
     }
-    Some(ProposedView { epoch, nodes })
+    Some(ProposedView { epoch, nodes, decided: read_stamp(&mut reader) })
+}
+
+fn stamp_bytes(stamp: Stamp) -> [u8; 16] {
+    (u128::from(stamp.author) << 64 | u128::from(stamp.version)).to_le_bytes()
+}
+
+fn read_stamp(reader: &mut Reader<'_>) -> Option<Stamp> {
+    Some(Stamp { version: reader.u64()?, author: reader.u64()? })
 }

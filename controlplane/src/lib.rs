@@ -12,6 +12,7 @@
 
 mod backoff;
 pub mod config;
+pub mod decisions;
 pub mod events;
 pub mod fields;
 pub mod fitness;

@@ -21,6 +21,8 @@ impl Manifest {
     /// Maximum size of a text sent to a peer for comparison, in bytes. Longer texts are still compared by digest, but
     /// no diff can be shown.
     pub const MAX_BYTES: usize = 4 << 20;
+    /// Maximum size of a document that the nodes share, which suffices for revocation lists with millions of entries.
+    pub const MAX_DOCUMENT_BYTES: usize = 256 << 20;
 
     #[must_use]
     pub fn new(text: impl Into<Arc<str>>) -> Manifest {

@@ -1,15 +1,21 @@
-//! A node's control plane: one [member](crate::member) for each group, and the [rollout](crate::rollout) that they share.
+//! A node's control plane: one [member](crate::member) and one [record of decisions](crate::decisions) for each group,
+//! and the [rollout](crate::rollout) that they share.
 
+use std::sync::Arc;
+
+use contract::decisions::{Command, Observation, Orders};
 use contract::{
     Directive, Incarnation, KeyRing, LinkSecrets, Path, PeerIndex, ProbeCounts, Report,
 };
 
 use crate::config::{ConfigError, MemberConfig};
+use crate::decisions::{Keeper, Progress, Stored, Write};
 use crate::events::Event;
 use crate::fields::Sessions;
 use crate::fitness::PathResults;
 use crate::fitness::clients::{Listings, Sample};
 use crate::identity::{Identity, NodeName};
+use crate::manifest::Manifest;
 use crate::member::{Member, Tolerance};
 use crate::message::MessageError;
 use crate::node_state::NodeState;
@@ -25,7 +31,10 @@ use crate::status::MemberStatus;
 #[derive(Debug)]
 pub struct Node<R = PairRegister> {
     pub(crate) members: Box<[Member<R>]>,
+    keepers: Box<[Keeper]>,
     rollout: Rollout,
+    /// A peer's client CAs and revocation lists, until the caller takes them.
+    received_trust: Option<Vec<u8>>,
 }
 
 impl Node<PairRegister> {
@@ -62,10 +71,20 @@ impl<R: Register> Node<R> {
                 now_us,
             )
         };
-        let members = (config.group..).zip(registers).map(member).collect::<Result<_, _>>()?;
-        let mut node = Node { members, rollout: Rollout::new(history, now_us) };
+        let members: Box<[_]> =
+            (config.group..).zip(registers).map(member).collect::<Result<_, _>>()?;
+        let keepers = members.iter().map(|_| Keeper::default()).collect();
+        let mut node =
+            Node { members, keepers, rollout: Rollout::new(history, now_us), received_trust: None };
         node.rollout.step(now_us, &mut node.members);
         Ok(node)
+    }
+
+    /// Supplies each group's stored decisions before the first poll. `unix_us` is `now_us` as the time since 1970.
+    pub fn restore_decisions(&mut self, now_us: u64, unix_us: u64, stored: &[Stored]) {
+        for (keeper, stored) in self.keepers.iter_mut().zip(stored) {
+            *keeper = Keeper::new(stored.clone(), unix_us.wrapping_sub(now_us));
+        }
     }
 
     #[must_use]
@@ -102,6 +121,10 @@ impl<R: Register> Node<R> {
         if self.members[group].decide(now_us, report) {
             self.rollout.adopt(now_us, group, &mut self.members);
             self.rollout.step(now_us, &mut self.members);
+            self.keepers[group].step(now_us, &mut self.members[group]);
+            if group == 0 && self.received_trust.is_none() {
+                self.received_trust = self.members[0].peers_mut().poll_client_trust(now_us);
+            }
             self.members[group].publish(now_us, emit);
         }
         self.directive(group)
@@ -142,6 +165,12 @@ impl<R: Register> Node<R> {
         let (first, member) = (&self.members[0], &self.members[group]);
         let mut status = member.status(now_us);
         self.rollout.describe(now_us, &first.standing(), &member.standing(), &mut status);
+
+        status.held_pools = self.keepers[group].held_pools().to_vec();
+        if status.is_protected() && !self.shares_client_trust(now_us) {
+            status.takeover_obstacle =
+                Some("the client CAs and revocation lists have not reached all nodes yet".into());
+        }
         status
     }
 
@@ -338,10 +367,55 @@ impl<R: Register> Node<R> {
         self.members[group].peers().exchanges.secrets()
     }
 
-    /// Sets the digest of this node's TLS client CAs and revocation lists, or `None` if no service uses any. The status
-    /// shows peers that differ, because a failover could readmit a revoked client.
-    pub fn set_client_trust(&mut self, digest: Option<u64>) {
-        self.members.iter_mut().for_each(|member| member.peers_mut().client_trust = digest);
+    /// Passes on what the shards of a primary have decided. The next poll records it.
+    pub fn observe(&mut self, group: usize, observation: Observation) {
+        self.keepers[group].observe(observation);
+        self.members[group].wake();
+    }
+
+    /// Records an operator's command that the group's shards have executed. It then outranks any earlier one, even if
+    /// that is known only to an absent node.
+    pub fn give(&mut self, group: usize, command: Command) {
+        self.keepers[group].give(command);
+        self.members[group].wake();
+    }
+
+    /// Returns the workers' orders if they have changed since the last call.
+    pub fn take_orders(&mut self, group: usize) -> Option<Arc<Orders>> {
+        self.keepers[group].take_orders()
+    }
+
+    /// Returns what to store if that has changed since the last call. The caller must finish the writes in order.
+    pub fn take_write(&mut self, group: usize) -> Option<Write> {
+        self.keepers[group].take_write(group)
+    }
+
+    pub fn note_written(&mut self, now_us: u64, write: &Write) {
+        self.keepers[write.group].note_written(now_us, write);
+        self.members[write.group].wake();
+    }
+
+    #[must_use]
+    pub fn decisions(&self, now_us: u64, group: usize) -> Progress {
+        self.keepers[group].progress(now_us, &self.members[group])
+    }
+
+    /// Offers this node's TLS client CAs and revocation lists to its peers.
+    pub fn set_client_trust(&mut self, now_us: u64, document: Manifest) {
+        let peers = self.members[0].wake();
+        peers.documents.set_client_trust(document);
+        peers.expedite_heartbeat(now_us);
+    }
+
+    /// Returns a peer's document for [`Self::set_client_trust`], once per version that differs from this node's.
+    pub fn take_client_trust(&mut self) -> Option<Vec<u8>> {
+        self.received_trust.take()
+    }
+
+    /// Returns whether every reachable peer has this node's client CAs and revocation lists.
+    #[must_use]
+    pub fn shares_client_trust(&self, now_us: u64) -> bool {
+        self.members[0].peers().share_client_trust(now_us)
     }
 
     /// Sends a command to the group's primary. [`Self::take_command_outcome`] returns the outcome within a second.

@@ -85,6 +85,9 @@ pub struct MemberStatus {
     /// What could prevent a takeover although the group is in sync.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub takeover_obstacle: Option<String>,
+    /// The pools that serve no client, because this primary cannot know which of their backends has the current data.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub held_pools: Vec<String>,
     /// The other nodes, in configuration order.
     pub peers: Vec<PeerStatus>,
     /// The IDs of this node's shared keys, starting with the key used for encryption.
@@ -160,9 +163,6 @@ pub struct PeerStatus {
     #[serde(default = "first_link")]
     pub active_link: u8,
     pub lan: PathStatus,
-    /// Whether the peer is reachable and has loaded other TLS client CAs or revocation lists than this node.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub client_trust_differs: bool,
     /// The LAN state that the peer reports.
     #[serde(default)]
     pub lan_state: LanState,

@@ -276,12 +276,11 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: shop, instance: right, service: web, file: a.pem}
             exp_annotations: {summary: "Certificate a.pem on node right expires within 14 days, or has expired."}
-  - name: client CAs and revocation lists expire or differ
+  - name: client CAs and revocation lists expire
     interval: 1m
     input_series:
       - {series: 'holdfast_tls_client_trust_expiry_timestamp_seconds{instance="left",kind="ca",name="CN=x"}', values: '1210200x20'}
       - {series: 'holdfast_tls_client_trust_expiry_timestamp_seconds{instance="left",kind="crl",name="CN=x"}', values: '87000x20'}
-      - {series: 'holdfast_tls_client_trust_differs{instance="left",peer="right"}', values: '0x5 1x15'}
     alert_rule_test:
       - {alertname: HoldfastClientCaExpires, eval_time: 9m, exp_alerts: []}
       - alertname: HoldfastClientCaExpires
@@ -295,12 +294,17 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: left, kind: crl, name: CN=x}
             exp_annotations: {summary: "The revocation list of CN=x on node left expires within a day, or has expired."}
-      - {alertname: HoldfastClientTrustDiffers, eval_time: 9m, exp_alerts: []}
-      - alertname: HoldfastClientTrustDiffers
-        eval_time: 12m
+  - name: a pool is held
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_pool_held{job="shop",instance="left",pool="db"}', values: '0x5 1x5'}
+    alert_rule_test:
+      - {alertname: HoldfastPoolHeld, eval_time: 6m, exp_alerts: []}
+      - alertname: HoldfastPoolHeld
+        eval_time: 8m
         exp_alerts:
-          - exp_labels: {severity: warning, instance: left, peer: right}
-            exp_annotations: {summary: "Nodes left and right have different client CAs or revocation lists."}
+          - exp_labels: {severity: critical, job: shop, pool: db}
+            exp_annotations: {summary: "Pool db serves no client, because the node cannot know which backend has the current data."}
   - name: a file differs and a reload has failed
     interval: 1m
     input_series:

@@ -129,6 +129,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Connections to pool {{ $labels.pool }} have no standby and would not survive a backend failure."
+      - alert: HoldfastPoolHeld
+        expr: max by (job, pool) (holdfast_pool_held) == 1
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "Pool {{ $labels.pool }} serves no client, because the node cannot know which backend has the current data."
       - alert: HoldfastAnswersDiffer
         expr: sum by (job, pool) (increase(holdfast_pool_diverged_total[10m])) > 0
         labels: {severity: warning}
@@ -179,9 +185,3 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The revocation list of {{ $labels.name }} on node {{ $labels.instance }} expires within a day, or has expired."
-      - alert: HoldfastClientTrustDiffers
-        expr: holdfast_tls_client_trust_differs == 1
-        for: 5m
-        labels: {severity: warning}
-        annotations:
-          summary: "Nodes {{ $labels.instance }} and {{ $labels.peer }} have different client CAs or revocation lists."

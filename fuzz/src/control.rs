@@ -238,6 +238,7 @@ fn heartbeat(action: &Action, now_us: u64) -> Heartbeat {
             ..Fields::default()
         },
         view: View {
+            decided: None,
             epoch: Epoch(epoch),
             primary: (action.view & 0x80 == 0).then_some(nodes[usize::from(action.view >> 4 & 3)]),
             in_sync: (0..4).filter_map(member).collect(),
@@ -247,7 +248,6 @@ fn heartbeat(action: &Action, now_us: u64) -> Heartbeat {
             1 if action.epoch > 200 => KeyExchange::PublicKey([action.view; 32]),
             _ => KeyExchange::Off,
         },
-        client_trust: (action.wait & 0x1000 != 0).then_some(action.epoch.into()),
         offered: (action.wait & 0x4800 == 0x4800).then_some([[action.epoch; 32]; 2]),
     }
 }

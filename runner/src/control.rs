@@ -1,9 +1,10 @@
 //! Runs the control plane on the main worker's thread.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
+use contract::decisions::{Observation, Orders};
 use contract::{Directive, LinkSecrets, MAX_GROUPS, Path, PeerIndex, Report};
+use controlplane::decisions::Write;
 use controlplane::{Action, AnyRegister, CommandId, Event, Node};
 use crossbeam::channel::{Receiver, Sender, bounded};
 use engine::{addr::Addr, wire::ethernet::Mac};
@@ -18,21 +19,6 @@ const REQUESTS: usize = 64;
 /// An event with its group and the node's time in microseconds.
 pub type Stamped = (u8, u64, Event);
 
-/// The digest of all client CAs and revocation lists in use. The poll loop reads it for its heartbeats.
-#[derive(Debug, Default, Clone)]
-pub struct TrustDigest(Arc<AtomicU64>);
-
-impl TrustDigest {
-    /// Returns `None` if no service requires client certificates.
-    pub fn get(&self) -> Option<u64> {
-        Some(self.0.load(Ordering::Relaxed)).filter(|digest| *digest != 0)
-    }
-
-    pub fn set(&self, digest: Option<u64>) {
-        self.0.store(digest.map_or(0, |digest| digest.max(1)), Ordering::Relaxed);
-    }
-}
-
 /// A [`Node`] and its channels to other threads. The poll loop calls it to determine the node's role, so none of its
 /// methods block.
 #[derive(Debug)]
@@ -45,7 +31,8 @@ pub struct Control {
     actions: Sender<Action>,
     /// For each group, the reply channel of this node's pending command.
     outcomes: [Option<Sender<bool>>; MAX_GROUPS],
-    trust: TrustDigest,
+    writes: Sender<Write>,
+    client_trust: Sender<Vec<u8>>,
 }
 
 /// An operator command that was forwarded by another node.
@@ -66,23 +53,41 @@ pub struct Channels {
     pub requests: Sender<Request>,
     pub commands: Receiver<PeerCommand>,
     pub actions: Receiver<Action>,
+    pub writes: Receiver<Write>,
+    /// The peers' client CAs and revocation lists.
+    pub client_trust: Receiver<Vec<u8>>,
 }
 
 impl Control {
-    pub fn new(
-        node: Node<AnyRegister>,
-        host: Option<HostPlane>,
-        trust: TrustDigest,
-    ) -> (Self, Channels) {
+    pub fn new(node: Node<AnyRegister>, host: Option<HostPlane>) -> (Self, Channels) {
         let (events, their_events) = bounded(EVENTS * node.groups());
         let (their_requests, requests) = bounded(REQUESTS);
         let (commands, their_commands) = bounded(REQUESTS);
         let (actions, their_actions) = bounded(1);
+        let (writes, their_writes) = bounded(node.groups());
+        let (client_trust, their_client_trust) = bounded(1);
+
         let outcomes = Default::default();
-        let control = Control { node, host, events, requests, commands, actions, outcomes, trust };
-        let (events, requests, commands, actions) =
-            (their_events, their_requests, their_commands, their_actions);
-        (control, Channels { events, requests, commands, actions })
+        let control = Control {
+            node,
+            host,
+            events,
+            requests,
+            commands,
+            actions,
+            outcomes,
+            writes,
+            client_trust,
+        };
+        let channels = Channels {
+            events: their_events,
+            requests: their_requests,
+            commands: their_commands,
+            actions: their_actions,
+            writes: their_writes,
+            client_trust: their_client_trust,
+        };
+        (control, channels)
     }
 
     pub fn note_host_status(&mut self, now_us: u64, status: host::Status) {
@@ -122,6 +127,16 @@ impl Control {
         {
             let _ended = self.actions.try_send(action);
         }
+        if !self.writes.is_full()
+            && let Some(write) = self.node.take_write(group)
+        {
+            let _ended = self.writes.try_send(write);
+        }
+        if !self.client_trust.is_full()
+            && let Some(document) = self.node.take_client_trust()
+        {
+            let _ended = self.client_trust.try_send(document);
+        }
         while !self.events.is_full()
             && let Some((at_us, event)) = self.node.next_event(group)
         {
@@ -144,7 +159,6 @@ impl ControlPlane for Control {
         emit: &mut impl FnMut(Path, PeerIndex, &[u8]),
     ) -> Directive {
         if group == 0 {
-            self.node.set_client_trust(self.trust.get());
             while let Ok(request) = self.requests.try_recv() {
                 request(self, now_us);
             }
@@ -155,6 +169,14 @@ impl ControlPlane for Control {
         };
         self.deliver(group);
         directive
+    }
+
+    fn observe(&mut self, group: usize, observation: Observation) {
+        self.node.observe(group, observation);
+    }
+
+    fn take_orders(&mut self, group: usize) -> Option<Arc<Orders>> {
+        self.node.take_orders(group)
     }
 
     fn forwards_until_us(&self) -> u64 {

@@ -14,7 +14,7 @@ use std::thread::JoinHandle;
 use dpdk::{Eal, ThreadRegistration};
 use worker::{BuildError, DpdkNic, MonotonicClock, Shares, WorkerConfig};
 
-pub use control::{Channels, Control, PeerCommand, Request, Stamped, TrustDigest};
+pub use control::{Channels, Control, PeerCommand, Request, Stamped};
 pub use host_plane::HostPlane;
 
 pub type Worker = worker::Worker<DpdkNic, Control>;

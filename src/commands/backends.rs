@@ -27,7 +27,7 @@ pub fn backends(args: &BackendsArgs) -> anyhow::Result<ExitCode> {
         let text = if args.json {
             serde_json::to_string(&result)?
         } else {
-            describe(&result, is_stale(&client, &result))
+            describe(&result, obstacle(&client, &result))
         };
         writeln!(io::stdout(), "{text}")?;
         let is_complete = result.elsewhere.is_empty();
@@ -87,26 +87,29 @@ fn backend_command(args: &BackendsArgs) -> anyhow::Result<Option<BackendCommand>
     }))
 }
 
-/// Returns whether a backend is stale, so that a weight alone gives it no clients.
-fn is_stale(client: &AdminClient, command: &BackendCommand) -> bool {
-    let pools = client.status().map(|status| status.pools).unwrap_or_default();
-    let backends =
-        pools.iter().filter(|pool| pool.name == command.pool).flat_map(|pool| &pool.backends);
-    !command.clear_stale
-        && backends
-            .filter(|backend| backend.name == command.backend)
-            .any(|backend| backend.stale.is_some())
+/// Returns why a weight alone gives a backend no clients, if it does not.
+fn obstacle(client: &AdminClient, command: &BackendCommand) -> Option<&'static str> {
+    let status = client.status().ok().filter(|_| !command.clear_stale)?;
+    if status.member.held_pools.contains(&command.pool) {
+        return Some("its pool is held and receives no connections; see `holdfast status`");
+    }
+
+    let pool = status.pools.iter().find(|pool| pool.name == command.pool)?;
+    let mut backends = pool.backends.iter().filter(|backend| backend.name == command.backend);
+    backends
+        .any(|backend| backend.stale.is_some())
+        .then_some("is stale and receives no connections; see `holdfast backends`")
 }
 
-fn describe(command: &BackendCommand, is_stale: bool) -> String {
+fn describe(command: &BackendCommand, obstacle: Option<&str>) -> String {
     let BackendCommand { pool, backend, weight, reset, elsewhere, .. } = command;
     let clients = match weight.unwrap_or_default() {
         0 if command.removed => "was removed and receives no new connections".to_owned(),
         0 => "receives no new connections".to_owned(),
-        weight if is_stale => format!(
-            "has weight {weight}, but is stale and receives no connections; see `holdfast backends`"
-        ),
-        weight => format!("receives new connections with weight {weight}"),
+        weight => match obstacle {
+            Some(obstacle) => format!("has weight {weight}, but {obstacle}"),
+            None => format!("receives new connections with weight {weight}"),
+        },
     };
     let connections = if *reset { "; its connections were reset" } else { "" };
     let missed = |UnreachedGroup { group, primary }: &UnreachedGroup| {

@@ -134,8 +134,7 @@ fn worker_event(
             epoch = epoch.0, records, took_us, "remaining log records applied"),
         Event::Resumed { forwarded, lost, age_us } => log!(warn "resumed_outdated":
             forwarded, lost, age_us,
-            "started from outdated state: known forwarded connections continue, and all others are reset; repeat any \
-             backend commands that were given while this node was out of sync"),
+            "started from outdated state: known forwarded connections continue, and all others are reset"),
         Event::Claimed { epoch } => log!(info "claimed":
             epoch = epoch.0, "service address claimed"),
         Event::FirstPacket { after_us } => log!(info "first_packet":

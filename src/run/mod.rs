@@ -7,8 +7,10 @@
 mod api;
 pub mod check_commands;
 mod claim;
+mod client_trust;
 mod command;
 mod connection_log;
+mod decisions;
 pub mod detours;
 mod events;
 mod fence;
@@ -18,7 +20,6 @@ pub mod host_mode;
 mod limits;
 mod lines;
 mod logging;
-mod marks;
 mod metrics;
 mod names;
 mod nics;
@@ -31,7 +32,7 @@ mod resets;
 mod restart;
 mod rollout;
 mod shutdown;
-mod state_directory;
+pub mod state_directory;
 pub mod supervisor;
 mod worker_settings;
 
@@ -63,11 +64,15 @@ use tracing::{info, warn};
 use worker::{Clock, DpdkNic, MonotonicClock, Shares, WakingSender, nic::tunnels::Tunnels};
 
 use crate::{
-    certificates::TlsServices, cli::RunArgs, commands::reload::describe, machine, output::warnings,
+    certificates::{TlsServices, now_unix_us},
+    cli::RunArgs,
+    commands::reload::describe,
+    machine,
+    output::warnings,
 };
+use decisions::DecisionsFile;
 use detours::sweeper::SweeperThread;
 pub use logging::{Logging, install as install_log};
-use marks::{MarkStore, MarkThreads};
 use names::ResolverThread;
 use ports::{OpenPort, Ports};
 pub use process::{Signals, incarnation, random_bytes};
@@ -140,7 +145,7 @@ fn serve(args: &RunArgs, resumed: Option<&Start>, signals: &mut Signals) -> anyh
         warn!("{}:{issue}", args.config.display());
     }
     let tls = load_tls(&config, &began.config.retired)?;
-    let marks = MarkStore::open(&config)?;
+    let decisions = decisions::open(&config)?;
 
     let incarnation = incarnation()?;
     // Do this before EAL starts, because EAL pins this thread, and any thread spawned from it later, to one core.
@@ -166,7 +171,6 @@ fn serve(args: &RunArgs, resumed: Option<&Start>, signals: &mut Signals) -> anyh
         config.clone(),
         Arc::clone(&content),
         tls,
-        marks,
         check_queue,
         &log,
     );
@@ -184,6 +188,7 @@ fn serve(args: &RunArgs, resumed: Option<&Start>, signals: &mut Signals) -> anyh
         register_task,
         registers,
         incarnation,
+        decisions,
         began: began.clone(),
     };
     let node = start(&config, &eal, ports, core, signals)?;
@@ -315,6 +320,7 @@ struct Core {
     /// One register per group.
     registers: Vec<AnyRegister>,
     incarnation: Incarnation,
+    decisions: DecisionsFile,
     began: Start,
 }
 
@@ -325,6 +331,8 @@ struct Dataplane {
     member_events: Receiver<runner::Stamped>,
     peer_commands: Receiver<PeerCommand>,
     actions: Receiver<Action>,
+    writes: Receiver<controlplane::decisions::Write>,
+    client_trust: Receiver<Vec<u8>>,
     fast_path_state: Option<host_mode::FastPathState>,
     fast_path: Option<fastpath::FastPath>,
 }
@@ -348,7 +356,7 @@ struct Node {
     logs: [JoinHandle<()>; 2],
     names: ResolverThread,
     rollout: RolloutThread,
-    marks: MarkThreads,
+    decisions: JoinHandle<()>,
     probes: probes::Probes,
     sweeper: Option<SweeperThread>,
     metrics: Option<metrics::Metrics>,
@@ -392,8 +400,10 @@ fn start(
         api::Sources::new(config, store, clock, queries, logs.history, register, nic_status);
     sources.fast_path = dataplane.fast_path_state;
     let sources = Arc::new(sources);
-    let marks = MarkThreads::start(configs, Arc::clone(&sources))
-        .context("cannot start the threads that store stale marks")?;
+    let decisions = decisions::start(core.decisions, dataplane.writes, Arc::clone(&sources))
+        .context("cannot start the thread that stores decisions")?;
+    client_trust::start(Arc::clone(configs), dataplane.client_trust, Arc::clone(&sources))
+        .context("cannot start the thread that shares client CAs")?;
     let metrics = metrics::start(config.metrics, Arc::clone(&sources))?;
     let startup = begin_startup(config, nics.startup_delay, core.began.was_ready, is_first_start);
     let supervisor = supervisor::watch(&sources, startup, signals.interrupter())?;
@@ -434,7 +444,7 @@ fn start(
         logs: logs.threads,
         names,
         rollout,
-        marks,
+        decisions,
         probes,
         sweeper,
         metrics,
@@ -471,7 +481,7 @@ fn build_dataplane(
 
     let members = build_members(config, core, clock)?;
     let (plane, tunnels) = core.host.take().map(|host| (host.plane, host.tunnels)).unzip();
-    let (control, channels) = Control::new(members, plane, core.configs.certificates.trust.clone());
+    let (control, channels) = Control::new(members, plane);
     let shares = worker_shares(config, eal, ports, tunnels)?;
     let mut built = runner::build(&config.node.cores, worker_config, shares, control)?;
 
@@ -490,6 +500,8 @@ fn build_dataplane(
         member_events: channels.events,
         peer_commands: channels.commands,
         actions: channels.actions,
+        writes: channels.writes,
+        client_trust: channels.client_trust,
         fast_path_state,
         fast_path: fast_path.flatten(),
     })
@@ -505,6 +517,7 @@ fn build_members(
     let history = mem::take(&mut core.began.config.history);
     let mut node =
         controlplane::Node::new(config.member(), identity, registers, history, clock.now_us())?;
+    node.restore_decisions(clock.now_us(), now_unix_us(), &core.decisions.groups);
 
     for group in 0..node.groups() {
         node.seed_key_exchange(group, &*process::random_bytes()?);
@@ -639,7 +652,7 @@ impl Node {
             }
             node.history().clone()
         });
-        self.marks.stop();
+        let _panicked = self.decisions.join();
         // The logging threads exit on their own once the last worker has been dropped.
         for log in self.logs {
             let _panicked = log.join();

@@ -41,7 +41,7 @@ no_return_route: A backend of a transparent pool is not down, but sent no reply 
 not_flooded: Action: Configure the switch for [flood mode](high-availability.md#flood-mode).
 pool_down: Action: See `backend_down`.
 record_refused: Action: See `log_refused`.
-resumed_outdated: Action: Repeat any `holdfast backends` command that was given while this node was out of sync.
+resumed_outdated: Action: See `survivor_started`.
 register_answers: The register in etcd became available.
 register_keeper_ended: The etcd client could not start, so roles cannot change. Action: Fix the logged cause, and restart the node.
 register_leader: This voter became the Raft leader.

@@ -14,6 +14,7 @@ mod bulk;
 mod changes;
 mod checks;
 mod client_address;
+mod decisions;
 mod device_reset;
 mod direct;
 mod etcd;

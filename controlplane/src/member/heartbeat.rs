@@ -78,7 +78,6 @@ impl Facts<'_> {
             view: self.view.clone(),
             key_exchange: self.peers.exchanges.step_for(to, peer.introduced()),
             offered: self.conversion_target(to).or(offered),
-            client_trust: self.peers.client_trust.filter(|_| is_introduced),
             fields: self.tagged_fields(to),
         }
     }
@@ -116,6 +115,8 @@ impl Facts<'_> {
             routing: self.routing.map(|routing| routing.state_for(to)),
             relays,
             proposal,
+            decided: self.view.decided,
+            documents: Some(self.peers.documents.announcement),
             ..self.mandate.fields
         }
     }

@@ -71,6 +71,9 @@ impl<R: Register> Proposer<R> {
     /// has won. A switchover therefore keeps this node in the view, or it would equal the successor's own takeover.
     pub fn propose(&mut self, now_us: u64, peers: &Peers, others: Partners, intent: Intent) {
         let mut next = self.register.view().next(peers.identity().id(), &others.ids());
+        if self.register.view().primary == Some(peers.identity().id()) {
+            next.decided = peers.documents.stamp.or(next.decided);
+        }
         if let Intent::Switchover(successor) = intent {
             next.primary = Some(successor.id);
             if has_left_the_pair(self.register.kind(), &peers[successor.index]) {
@@ -189,7 +192,7 @@ impl<R: Register> Proposer<R> {
         {
             return true;
         }
-        let next = View { epoch: view.epoch.next(), ..View::default() };
+        let next = View { epoch: view.epoch.next(), decided: view.decided, ..View::default() };
         self.register.compare_and_set(next.epoch.previous(), &next) == Proposal::Won
     }
 }

@@ -69,6 +69,7 @@ impl<R: Register> Member<R> {
             in_sync: in_sync.iter().map(ToString::to_string).collect(),
             pair_in_sync,
             takeover_obstacle: facts.takeover_obstacle().filter(|_| pair_in_sync || standby),
+            held_pools: Vec::new(),
             peers: self
                 .peers
                 .indices()

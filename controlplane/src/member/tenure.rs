@@ -137,6 +137,9 @@ impl Facts<'_> {
         let yields = self.health.yields_to_spare(self)
             || isolation.is_conclusive(self)
             || isolation.has_failed() && !lease.is_suspended && !lease.stops_writers;
-        is_settled && !yields && lease.is_renewal_due(self)
+        let stamp = self.peers.documents.stamp;
+        let has_new_stamp =
+            stamp.is_some() && stamp != self.view.decided && self.quorum.has_majority;
+        is_settled && !yields && (has_new_stamp || lease.is_renewal_due(self))
     }
 }

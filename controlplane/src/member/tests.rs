@@ -16,7 +16,6 @@ use crate::node_state::NodeState;
 use crate::role_command::{Accepted, RoleCommand, RoleCommandError};
 use crate::status::{Gate, MemberStatus};
 
-mod client_trust;
 mod commands;
 mod fence;
 mod host;

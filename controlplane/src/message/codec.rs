@@ -87,6 +87,8 @@ impl<'a> Reader<'a> {
             3 => Some(ManifestKind::OfferedConfig),
             4 => Some(ManifestKind::OfferedContent),
             5 => Some(ManifestKind::Source),
+            6 => Some(ManifestKind::Decisions),
+            7 => Some(ManifestKind::ClientTrust),
             _ => None,
         }
     }

@@ -99,8 +99,6 @@ pub struct Heartbeat {
     pub key_exchange: KeyExchange,
     /// Digests of the configuration and files that the sender offers for a reload.
     pub offered: Option<Digests>,
-    /// The digest of the sender's TLS client CAs and revocation lists.
-    pub client_trust: Option<u64>,
     /// New fields belong here.
     pub fields: Fields,
 }
@@ -153,9 +151,6 @@ impl Heartbeat {
         if let Some([config_digest, content_digest]) = &self.offered {
             out.put(config_digest);
             out.put(content_digest);
-        }
-        if let Some(digest) = self.client_trust {
-            out.u64(digest);
         }
     }
 
@@ -212,7 +207,10 @@ impl Heartbeat {
         // The remaining length determines which of the optional fields are present.
         let has_offer = reader.0.len() > size_of::<u64>();
         let offered = if has_offer { Some([reader.array()?, reader.array()?]) } else { None };
-        let client_trust = if reader.0.is_empty() { None } else { Some(reader.u64()?) };
+        // Release 0.7.0 appends a digest of its client CAs.
+        if !reader.0.is_empty() {
+            reader.u64()?;
+        }
 
         Some(Heartbeat {
             priority,
@@ -244,7 +242,6 @@ impl Heartbeat {
             view,
             key_exchange,
             offered,
-            client_trust,
             fields: Fields::default(),
         })
     }
@@ -277,5 +274,5 @@ fn read_view(reader: &mut Reader<'_>) -> Option<View> {
     for _ in 0..count {
         in_sync.try_push(reader.node()??).ok()?;
     }
-    Some(View { epoch, primary, in_sync })
+    Some(View { epoch, primary, in_sync, decided: None })
 }

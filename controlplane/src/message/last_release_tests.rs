@@ -20,7 +20,7 @@ fn offer() -> Offer {
     Offer::new(Manifest::new("shards = 8\n"), Manifest::new(""))
 }
 
-/// Returns a heartbeat of a primary that has a public key, an offer and client CAs.
+/// Returns a heartbeat of a primary that has a public key and an offer.
 fn current_heartbeat() -> Vec<u8> {
     let mut pair = World::pair(None, None);
     for (side, name) in ["a", "b"].into_iter().enumerate() {
@@ -35,7 +35,6 @@ fn current_heartbeat() -> Vec<u8> {
     }
 
     let mut pair = pair.form();
-    pair.member_mut(0).set_client_trust(Some(77));
     pair.reload(0, offer());
     pair.run_ms(50);
     pair.run_until(|pair| pair.sent.iter().any(|(from, ..)| *from == 0));
@@ -67,7 +66,17 @@ fn heartbeat_of_the_last_release_is_decoded_and_encoded_unchanged() {
     let saved = fs::read(SAVED).unwrap();
     let mut opened = Datagram::new();
     let message = Message::decode(&saved, &keys(), &mut opened).unwrap();
-    assert_eq!(message.encode(&keys())[..], saved);
+    // Only the digest of the client CAs is dropped.
+    let encoded = message.encode(&keys());
+    let clear_text = |datagram: &[u8]| {
+        let (id, sender, seq) = Reader(&datagram[LENGTH_OFFSET + 2..]).header_fields().unwrap();
+        let length = usize::from(Reader(&datagram[LENGTH_OFFSET..]).u16().unwrap());
+        let mut sealed = datagram[HEADER_BYTES..length].to_vec();
+        let key = keys().control(id, sender).unwrap();
+        key.open(seq, &datagram[..HEADER_BYTES], &mut sealed).unwrap().to_vec()
+    };
+    assert_eq!([&clear_text(&encoded)[..], &77_u64.to_le_bytes()].concat(), clear_text(&saved));
+    assert_eq!(tagged_fields(&encoded), tagged_fields(&saved));
 
     let Body::Heartbeat(beat) = message.body else { panic!("{message:?}") };
     let [a, b] = [identity("a", 1), identity("b", 2)];
@@ -75,7 +84,6 @@ fn heartbeat_of_the_last_release_is_decoded_and_encoded_unchanged() {
     assert_eq!((beat.state, beat.log_version), (NodeState::Primary, 7));
     assert_eq!((beat.view.primary, &beat.view.in_sync[..]), (Some(a.id()), &[a.id(), b.id()][..]));
     assert_eq!((beat.digests(), beat.offered), (a.digests(), Some(offer().digests())));
-    assert_eq!(beat.client_trust, Some(77));
     assert!(matches!(beat.key_exchange, KeyExchange::PublicKey(_)));
     assert_eq!(beat.fields.availability.holder_timeout_ms, 3_000);
 }

@@ -98,6 +98,9 @@ pub enum ManifestKind {
     OfferedContent = 4,
     /// The text of the configuration in effect.
     Source = 5,
+    /// The documents that the nodes [share](crate::peers::documents).
+    Decisions = 6,
+    ClientTrust = 7,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -198,6 +201,7 @@ impl Message<'_> {
         let mut message = message.filter(|_| reader.0.is_empty()).ok_or(MessageError::Malformed)?;
         if let Body::Heartbeat(heartbeat) = &mut message.body {
             heartbeat.fields = open_fields(&datagram[length..], &key, seq, message.from.name)?;
+            heartbeat.view.decided = heartbeat.fields.decided;
         }
         Ok(message)
     }

@@ -40,7 +40,7 @@ prop_compose! {
         log in prop::option::of((1..u64::MAX).prop_map(Epoch)),
         keys in prop::collection::vec(any::<u32>(), 0..=MAX_KEYS),
         digests in any::<([u8; 32], [u8; 32])>(),
-        (offered, client_trust, key_exchange) in (any::<Option<[[u8; 32]; 2]>>(), any::<Option<u64>>(), any_key_exchange()),
+        (offered, key_exchange) in (any::<Option<[[u8; 32]; 2]>>(), any_key_exchange()),
         primary in prop::option::of(any_node()),
         in_sync in prop::collection::vec(any_node(), 0..=MAX_IN_SYNC),
     ) -> Heartbeat {
@@ -72,13 +72,13 @@ prop_compose! {
             config_digest: digests.0,
             content_digest: digests.1,
             view: View {
+                decided: None,
                 epoch: Epoch(numbers.4),
                 primary,
                 in_sync: in_sync.into_iter().collect(),
             },
             key_exchange,
             offered,
-            client_trust,
             fields: Fields::default(),
         }
     }

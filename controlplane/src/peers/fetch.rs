@@ -1,5 +1,5 @@
 //! Fetches a peer's manifest and compares it with the local one, to report why the nodes cannot pair. The text of a
-//! peer's configuration is fetched in the same way.
+//! peer's configuration and its [shared documents](super::documents) are fetched in the same way.
 //!
 //! Only a node that is not serving fetches manifests, so the poll loop can afford to compare large ones. The peer sends
 //! one chunk per request.
@@ -27,6 +27,8 @@ pub struct ManifestFetch {
     /// The manifests still to be fetched, each with the digest that the peer advertised.
     wanted: VecDeque<(Difference, ManifestKind, [u8; 32])>,
     received: Vec<u8>,
+    /// Hashes each chunk on arrival, because a whole document could stall the poll loop.
+    hasher: blake3::Hasher,
     next_chunk: u32,
     requests: u32,
     next_request_us: u64,
@@ -68,11 +70,12 @@ impl ManifestFetch {
         if !expected || chunk != self.next_chunk || self.outcome.is_some() {
             return;
         }
-        if chunks as usize > Manifest::MAX_BYTES.div_ceil(CHUNK_BYTES) || chunks == 0 {
+        if chunks as usize > max_bytes(kind).div_ceil(CHUNK_BYTES) || chunks == 0 {
             self.outcome = Some(Outcome::TooLarge);
             return;
         }
         self.received.extend_from_slice(bytes);
+        self.hasher.update(bytes);
         self.next_chunk += 1;
         self.requests = 0;
         self.next_request_us = now_us;
@@ -96,6 +99,7 @@ impl ManifestFetch {
         let outcome = self.outcome.take()?;
         let (what, kind, digest) = self.wanted.pop_front()?;
         let received = std::mem::take(&mut self.received);
+        let hash = std::mem::take(&mut self.hasher).finalize();
         self.next_chunk = 0;
         self.requests = 0;
         self.next_request_us = 0;
@@ -103,14 +107,20 @@ impl ManifestFetch {
             (Outcome::TooLarge, _) => Err("(too large to compare line by line)\n"),
             // A source has no digest of its own. The caller verifies the configuration that it yields.
             (Outcome::Complete, Ok(text))
-                if kind == ManifestKind::Source
-                    || *blake3::hash(text.as_bytes()).as_bytes() == digest =>
+                if kind == ManifestKind::Source || *hash.as_bytes() == digest =>
             {
                 Ok(text)
             }
             _ => Err("(cannot fetch the peer's manifest; compare the files manually)\n"),
         };
         Some((what, text))
+    }
+
+    /// Ends a fetch that has just finished, and returns the bytes with their digest. They may be incomplete.
+    pub(super) fn take_bytes(&mut self) -> Option<(Vec<u8>, [u8; 32])> {
+        self.outcome?;
+        let ManifestFetch { received, hasher, .. } = std::mem::take(self);
+        Some((received, hasher.finalize().into()))
     }
 
     /// Takes the result of a fetch that has just finished, and returns its diff against the local manifest.
@@ -125,6 +135,13 @@ impl ManifestFetch {
     }
 }
 
+fn max_bytes(kind: ManifestKind) -> usize {
+    match kind {
+        ManifestKind::Decisions | ManifestKind::ClientTrust => Manifest::MAX_DOCUMENT_BYTES,
+        _ => Manifest::MAX_BYTES,
+    }
+}
+
 /// Builds the response to a chunk request, or returns `None` if the chunk does not exist. An oversized manifest is
 /// reported as having zero chunks.
 pub(super) fn chunk_response(
@@ -133,7 +150,7 @@ pub(super) fn chunk_response(
     chunk: u32,
 ) -> Option<Body<'_>> {
     let text = manifest.text().as_bytes();
-    if text.len() > Manifest::MAX_BYTES {
+    if text.len() > max_bytes(kind) {
         return Some(Body::ManifestChunk { which: kind, chunk, chunks: 0, bytes: &[] });
     }
     let chunks = text.len().div_ceil(CHUNK_BYTES).max(1) as u32;

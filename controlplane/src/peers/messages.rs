@@ -175,6 +175,8 @@ impl Peers {
                         &mut self.offer_fetches
                     }
                     ManifestKind::Source => &mut self.source_fetches,
+                    ManifestKind::Decisions => &mut self.documents.decisions.fetches,
+                    ManifestKind::ClientTrust => &mut self.documents.client_trust.fetches,
                 };
                 fetches[index.as_usize()].receive(now_us, kind, chunk, chunks, bytes);
             }
@@ -228,6 +230,8 @@ impl Peers {
                 ManifestKind::OfferedConfig => self.offered.clone().map(|[config, _]| config),
                 ManifestKind::OfferedContent => self.offered.clone().map(|[_, content]| content),
                 ManifestKind::Source => self.identity.source.clone(),
+                ManifestKind::Decisions => self.documents.decisions.own.clone(),
+                ManifestKind::ClientTrust => self.documents.client_trust.own.clone(),
             };
             if let Some(body) =
                 manifest.as_ref().and_then(|text| fetch::chunk_response(kind, text, chunk))
@@ -236,8 +240,14 @@ impl Peers {
             }
         }
         for to in self.indices() {
-            let requests = [&mut self.fetches, &mut self.offer_fetches, &mut self.source_fetches]
-                .map(|all| all[to.as_usize()].request(now_us));
+            let requests = [
+                &mut self.fetches,
+                &mut self.offer_fetches,
+                &mut self.source_fetches,
+                &mut self.documents.decisions.fetches,
+                &mut self.documents.client_trust.fetches,
+            ]
+            .map(|all| all[to.as_usize()].request(now_us));
             for body in requests.into_iter().flatten() {
                 self.transmit(now_us, to, self.config.paths(), body, emit);
             }

@@ -3,6 +3,7 @@
 
 mod commands;
 mod detector;
+pub(crate) mod documents;
 mod exchange;
 mod fetch;
 mod intrusions;
@@ -26,6 +27,7 @@ use crate::status::MemberCounters;
 
 pub use commands::CommandId;
 use commands::Commands;
+use documents::Documents;
 use exchange::Exchanges;
 pub use fetch::ManifestFetch;
 use intrusions::Intrusions;
@@ -40,8 +42,7 @@ pub struct Peers {
     identity: Identity,
     /// The manifests of this node's offer, which peers fetch if their own differs.
     pub offered: Option<[Manifest; 2]>,
-    /// See [`Heartbeat::client_trust`].
-    pub client_trust: Option<u64>,
+    pub documents: Documents,
     peers: ArrayVec<Peer, MAX_PEERS>,
     /// When any peer, known or not, was last seen. Initially this node's start time.
     last_seen_us: u64,
@@ -83,7 +84,7 @@ impl Peers {
             config: config.clone(),
             identity,
             offered: None,
-            client_trust: None,
+            documents: Documents::default(),
             last_seen_us: now_us,
             last_ignored_us: 0,
             unknown_key_us: None,

@@ -19,8 +19,6 @@ impl Peers {
 
         // The last heartbeat of an unresponsive peer may be outdated, so its problems are omitted.
         let is_silent = peer.is_silent(now_us);
-        let trust = self.client_trust.zip(beat.and_then(|beat| beat.client_trust));
-        let client_trust_differs = !is_silent && trust.is_some_and(|(own, other)| own != other);
         let failed_tests = if is_silent { Vec::new() } else { peer.faults().names() };
 
         PeerStatus {
@@ -43,7 +41,6 @@ impl Peers {
             second_link: second.map(|link| path_status(now_us, peer, Path::Link(link))),
             active_link: 1 + peer.link() as u8,
             lan: path_status(now_us, peer, Path::Lan),
-            client_trust_differs,
             failed_tests,
             lan_state: beat.map(|beat| beat.lan).unwrap_or_default(),
         }

@@ -1,6 +1,7 @@
 //! The view and its JSON representation.
 
 use arrayvec::ArrayVec;
+use contract::decisions::Stamp;
 use contract::{Epoch, Incarnation};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
@@ -17,12 +18,21 @@ const VERSION: u16 = 1;
 ///
 /// A view identifies the node that proposed it: the first member of the in-sync set. So two nodes never propose equal
 /// views, and a node that finds its proposal in the register knows that its own compare-and-set succeeded.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, Eq)]
 pub struct View {
     pub epoch: Epoch,
     pub primary: Option<NodeId>,
     /// The nodes that hold the state, the primary included. The proposer comes first; every format keeps the order.
     pub in_sync: ArrayVec<NodeId, MAX_IN_SYNC>,
+    /// The oldest version of the [decisions](crate::decisions) on which a node may act.
+    pub decided: Option<Stamp>,
+}
+
+/// Ignores `decided`, which release 0.7.0 drops from the views that it passes on.
+impl PartialEq for View {
+    fn eq(&self, other: &View) -> bool {
+        (self.epoch, self.primary, &self.in_sync) == (other.epoch, other.primary, &other.in_sync)
+    }
 }
 
 #[derive(Debug, Error)]
@@ -44,6 +54,8 @@ struct StoredView {
     epoch: u64,
     primary: Option<StoredNode>,
     in_sync: Vec<StoredNode>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    decided: Option<Stamp>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -62,6 +74,7 @@ impl View {
             epoch: self.epoch.next(),
             primary: Some(proposer),
             in_sync: members.take(MAX_IN_SYNC).collect(),
+            decided: self.decided,
         }
     }
 
@@ -83,6 +96,7 @@ impl View {
             epoch: self.epoch.0,
             primary: self.primary.map(StoredNode::from_id),
             in_sync: self.in_sync.iter().copied().map(StoredNode::from_id).collect(),
+            decided: self.decided,
         };
         serde_json::to_string(&stored).expect("a view always serializes to JSON")
     }
@@ -106,7 +120,7 @@ impl View {
         for node in stored.in_sync {
             in_sync.try_push(node.parse()?).map_err(|_| ViewError::Invalid)?;
         }
-        Ok(View { epoch: Epoch(stored.epoch), primary, in_sync })
+        Ok(View { epoch: Epoch(stored.epoch), primary, in_sync, decided: stored.decided })
     }
 }
 
@@ -133,8 +147,10 @@ mod tests {
             incarnation: Incarnation(run),
         };
         let view = View::default().next(node("left", u64::MAX), &[node("right", 1)]);
-        for view in [View::default(), view] {
-            assert_eq!(View::from_json(view.to_json().as_bytes()).unwrap(), view);
+        let decided = Some(Stamp { version: 7, author: u64::MAX });
+        for view in [View::default(), View { decided, ..view }] {
+            let parsed = View::from_json(view.to_json().as_bytes()).unwrap();
+            assert_eq!((parsed.decided, parsed), (view.decided, view));
         }
     }
 

@@ -44,7 +44,7 @@ pub use error::LoadError;
 pub use handshaker::Handshaker;
 pub use queue::{Completed, StepQueue, StepRunner};
 pub use service::{Service, ServiceSettings};
-pub use trust::{ClientTrust, Expiry, TrustKind};
+pub use trust::{ClientTrust, Expiry, TrustDer, TrustKind};
 
 /// A BLAKE3 hash.
 type Digest = [u8; blake3::OUT_LEN];

@@ -1,7 +1,7 @@
 //! The TLS configuration of one service.
 
 use std::fmt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use engine::tls::{MAX_FLIGHT_BYTES, Version};
@@ -16,7 +16,9 @@ use crate::outcome::TrafficSecrets;
 use crate::provider::{Clock, recording_provider};
 use crate::resolver::Resolver;
 use crate::tickets::Ticketer;
-use crate::{CertificateInfo, ClientTrust, Digest, Environment, LoadError, chain, digest};
+use crate::{
+    CertificateInfo, ClientTrust, Digest, Environment, LoadError, TrustDer, chain, digest,
+};
 
 /// The space in a flight for the chain and the names of client authorities. The rest suffices for all other messages.
 const MAX_CERTIFICATE_BYTES: usize = MAX_FLIGHT_BYTES - (4 << 10);
@@ -51,6 +53,8 @@ pub struct Service {
     trust: Option<Arc<ClientTrust>>,
     /// A warning for each PEM section that has no effect.
     unused: Vec<String>,
+    /// What is needed to build the service again with other client CAs.
+    parts: Arc<(Vec<CertifiedKey>, ServiceSettings)>,
 }
 
 impl Service {
@@ -96,6 +100,24 @@ impl Service {
         Service::new(keys, Vec::new(), PemReader::default(), settings, environment)
     }
 
+    /// Returns this service with other client CAs and revocation lists, which are stored in `file`.
+    ///
+    /// # Errors
+    /// Fails if they cannot be used for handshakes.
+    pub fn with_trust(
+        &self,
+        der: TrustDer,
+        file: &Path,
+        environment: &Environment,
+    ) -> Result<Service, LoadError> {
+        let (keys, settings) = &*self.parts;
+        let trust = ClientTrust::from_der(der, file, environment)?;
+        check_size(&trust, keys, file)?;
+
+        let (certificates, unused) = (self.certificates.clone(), self.unused.clone());
+        Service::build(keys.clone(), certificates, Some(trust), unused, settings, environment)
+    }
+
     /// Returns the server's certificates in configuration order, without their intermediates.
     #[must_use]
     pub fn certificates(&self) -> &[CertificateInfo] {
@@ -133,10 +155,23 @@ impl Service {
         settings: &ServiceSettings,
         environment: &Environment,
     ) -> Result<Service, LoadError> {
-        let longest_chain =
-            keys.iter().map(chain_len).max().ok_or(LoadError::NoCertificateFiles)?;
-        let trust = load_trust(&mut reader, settings, longest_chain, environment)?.map(Arc::new);
-        let unused = reader.finish()?;
+        if keys.is_empty() {
+            return Err(LoadError::NoCertificateFiles);
+        }
+        let trust = load_trust(&mut reader, settings, &keys, environment)?;
+        Service::build(keys, certificates, trust, reader.finish()?, settings, environment)
+    }
+
+    fn build(
+        keys: Vec<CertifiedKey>,
+        certificates: Vec<CertificateInfo>,
+        trust: Option<ClientTrust>,
+        unused: Vec<String>,
+        settings: &ServiceSettings,
+        environment: &Environment,
+    ) -> Result<Service, LoadError> {
+        let trust = trust.map(Arc::new);
+        let parts = Arc::new((keys.clone(), settings.clone()));
         let client_auth = trust.as_deref().map(ClientTrust::digest).unwrap_or_default();
         let resolver = Resolver::new(keys, &certificates);
         let chains = resolver.digest();
@@ -174,7 +209,15 @@ impl Service {
         let tickets = settings.disables_tickets.then_some(&b"no tickets"[..]);
         let settings =
             digest([version, &digest(&settings.alpn), &client_auth].into_iter().chain(tickets));
-        Ok(Service { config: Arc::new(config), settings, chains, certificates, trust, unused })
+        Ok(Service {
+            config: Arc::new(config),
+            settings,
+            chains,
+            certificates,
+            trust,
+            unused,
+            parts,
+        })
     }
 }
 
@@ -192,7 +235,7 @@ fn chain_len(key: &CertifiedKey) -> usize {
 fn load_trust(
     reader: &mut PemReader,
     settings: &ServiceSettings,
-    longest_chain: usize,
+    keys: &[CertifiedKey],
     environment: &Environment,
 ) -> Result<Option<ClientTrust>, LoadError> {
     let (ca_file, crl_file) = match (&settings.client_ca_file, settings.crl_file.as_deref()) {
@@ -201,10 +244,17 @@ fn load_trust(
         (None, None) => return Ok(None),
     };
     let trust = ClientTrust::load(reader, ca_file, crl_file, environment)?;
+    check_size(&trust, keys, ca_file)?;
+    Ok(Some(trust))
+}
+
+/// Checks that the names of the CAs fit into a flight together with any of the chains.
+fn check_size(trust: &ClientTrust, keys: &[CertifiedKey], ca_file: &Path) -> Result<(), LoadError> {
+    let longest_chain = keys.iter().map(chain_len).max().unwrap_or(0);
     let names = trust.subjects.iter();
     let names_len: usize = names.map(|name| name.as_ref().len() + ENTRY_OVERHEAD).sum();
     if longest_chain + names_len > MAX_CERTIFICATE_BYTES {
-        return Err(LoadError::TooManyAuthorities(ca_file.clone()));
+        return Err(LoadError::TooManyAuthorities(ca_file.into()));
     }
-    Ok(Some(trust))
+    Ok(())
 }

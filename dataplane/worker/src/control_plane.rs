@@ -1,5 +1,8 @@
 //! The worker's interface to the control plane, which determines the node's role.
 
+use std::sync::Arc;
+
+use contract::decisions::{Observation, Orders};
 use contract::{Directive, LinkSecrets, MAX_PEERS, Path, PeerIndex, Report};
 use engine::addr::Addr;
 use engine::wire::ethernet::Mac;
@@ -23,6 +26,14 @@ pub trait ControlPlane {
     fn link_secrets(&self, _group: usize) -> &LinkSecrets {
         static NONE: LinkSecrets = [const { None }; MAX_PEERS];
         &NONE
+    }
+
+    /// Passes on what the shards of a primary have decided. The next poll acts on it.
+    fn observe(&mut self, _group: usize, _: Observation) {}
+
+    /// Returns the record of decisions if it has changed since the last call. Without any, no pool waits for a record.
+    fn take_orders(&mut self, _group: usize) -> Option<Arc<Orders>> {
+        None
     }
 
     /// Returns another host's claim on a VIP that the worker cannot see, because its port is behind a router.

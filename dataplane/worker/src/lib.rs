@@ -54,6 +54,7 @@ pub use nic::memory::{MemoryNic, Wire};
 pub use nic::{Frame, Nic, Offloads, RxChecksum, TxChecksum};
 pub use query::Query;
 pub use replica::primary::backlog::BUFFERS_PER_BACKLOG;
+pub use replica::primary::decisions::command_for;
 pub use worker::{LoopOutcome, Wait, Worker};
 pub use worker_config::{
     AddressConfig, ConfirmLimits, FloodLimits, Ingress, Layout, MAX_VIPS, NetworkConfig,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64};
 
+use contract::decisions::Orders;
 use contract::{Directive, Epoch, LinkSecrets, MAX_PEERS, Mismatch};
 use crossbeam::utils::CachePadded;
 use engine::shard::Shard;
@@ -33,6 +34,9 @@ pub(crate) struct Mailbox {
     /// The triple buffers that carry the link secrets from the main worker to each of the other workers.
     secrets_out: Vec<Input<LinkSecrets>>,
     secrets_in: Option<Output<LinkSecrets>>,
+    /// Likewise for the record of decisions.
+    orders_out: Vec<Input<Option<Arc<Orders>>>>,
+    orders_in: Option<Output<Option<Arc<Orders>>>>,
 }
 
 #[derive(Debug)]
@@ -174,6 +178,8 @@ impl Mailbox {
             main,
             secrets_out: Vec::new(),
             secrets_in: None,
+            orders_out: Vec::new(),
+            orders_in: None,
         };
         let mut all = vec![mailbox(0, None)];
         for worker in 1..workers {
@@ -181,8 +187,10 @@ impl Mailbox {
             all[0].others.push((directives.0, reports.1));
             let secrets = triple_buffer(&LinkSecrets::default());
             all[0].secrets_out.push(secrets.0);
+            let orders = triple_buffer(&None);
+            all[0].orders_out.push(orders.0);
             let other = mailbox(worker, Some((directives.1, reports.0)));
-            all.push(Mailbox { secrets_in: Some(secrets.1), ..other });
+            all.push(Mailbox { secrets_in: Some(secrets.1), orders_in: Some(orders.1), ..other });
         }
         all
     }
@@ -223,6 +231,19 @@ impl Mailbox {
         {
             *secrets = std::mem::take(from.output_buffer_mut());
         }
+    }
+
+    /// Publishes new orders. Call this before publishing a directive that needs them. Main worker only.
+    pub fn publish_orders(&mut self, orders: &Arc<Orders>) {
+        self.orders_out.iter_mut().for_each(|to| to.write(Some(Arc::clone(orders))));
+        self.has_new_directive = true;
+    }
+
+    /// Returns newly published orders. Call this after [`read`](Self::read), so that they are at least as recent.
+    #[inline]
+    pub fn take_orders(&mut self) -> Option<Arc<Orders>> {
+        let from = self.orders_in.as_mut()?;
+        if from.update() { from.output_buffer_mut().take() } else { None }
     }
 
     pub fn report(&mut self, report: &WorkerReport) {

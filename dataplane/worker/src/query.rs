@@ -69,6 +69,9 @@ pub enum Query {
     /// Declares a backend, given by pool and index, up to date. The response is the value that the shards will reach,
     /// or `None` if the worker is not active.
     ClearStaleness((u16, u16), Sender<Option<Staleness>>),
+    /// Ends the hold of a pool, with the backend at this index as the one that has the data. The response is false if
+    /// the worker is not active. Only the main worker handles this.
+    Choose((u16, u16), Sender<bool>),
     /// Starts or stops capturing frames on the service LAN. The response is the previous tap, because the worker must
     /// not free it.
     Capture(Option<Box<Tap>>, Sender<Option<Box<Tap>>>),

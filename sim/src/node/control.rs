@@ -3,8 +3,11 @@
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::rc::Rc;
+use std::sync::Arc;
 
+use contract::decisions::{Observation, Orders};
 use contract::{Directive, LinkSecrets, Path, PeerIndex, Report};
+use controlplane::decisions::Write;
 use controlplane::{Action, AnyRegister, Event, Node, View};
 use crossbeam::channel::Receiver;
 use host::LeaseClient;
@@ -28,6 +31,7 @@ pub struct Shared {
     requests: RefCell<VecDeque<(Vec<Receiver<()>>, Request)>>,
     pub events: RefCell<Vec<Event>>,
     pub actions: RefCell<VecDeque<Action>>,
+    pub writes: RefCell<VecDeque<Write>>,
     /// Whether probes of the gateway would fail.
     pub is_unplugged: Cell<bool>,
     /// Present in host mode.
@@ -77,6 +81,11 @@ impl Process {
     #[must_use]
     pub fn has_actions(&self) -> bool {
         !self.control.actions.borrow().is_empty()
+    }
+
+    #[must_use]
+    pub fn take_write(&self) -> Option<Write> {
+        self.control.writes.borrow_mut().pop_front()
     }
 
     #[must_use]
@@ -157,10 +166,19 @@ impl ControlPlane for Control {
                 .borrow_mut()
                 .extend(std::iter::from_fn(|| Some(node.next_event(group)?.1)));
             shared.actions.borrow_mut().extend(std::iter::from_fn(|| node.take_action()));
+            shared.writes.borrow_mut().extend(node.take_write(group));
             *shared.groups[group].directive.borrow_mut() = directive;
             shared.groups[group].register.borrow_mut().clone_from(node.view(group));
         }
         directive
+    }
+
+    fn observe(&mut self, group: usize, observation: Observation) {
+        self.node.observe(group, observation);
+    }
+
+    fn take_orders(&mut self, group: usize) -> Option<Arc<Orders>> {
+        self.node.take_orders(group)
     }
 
     fn forwards_until_us(&self) -> u64 {

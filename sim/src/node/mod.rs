@@ -19,6 +19,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use contract::{Directive, Incarnation, Link, MAX_GROUPS, Role};
+use controlplane::decisions::Stored;
 use controlplane::{AnyRegister, History, Node, View};
 use crossbeam::channel::{Receiver, Sender, TryRecvError, bounded, unbounded};
 use engine::shard::{BackendUpdate, ServiceUse, Shard};
@@ -141,7 +142,7 @@ impl Process {
     pub fn start(
         now_ns: u64,
         machine: &Machine,
-        (registers, history): (Vec<AnyRegister>, History),
+        (registers, history, decisions): (Vec<AnyRegister>, History, &[Stored]),
         clock: DriftingClock,
         id: u64,
         misconfig: Option<Misconfig>,
@@ -174,6 +175,7 @@ impl Process {
         });
         let mut node = Node::new(member, identity, registers, history, clock_us(clock, now_ns))
             .expect("the plan's timing should be valid");
+        node.restore_decisions(clock_us(clock, now_ns), now_ns / US, decisions);
         for group in 0..node.groups() {
             let mut seed = [group as u8; 32];
             seed[..8].copy_from_slice(&id.to_le_bytes());
@@ -284,6 +286,30 @@ impl Process {
             let (response, _) = bounded(1);
             worker.send(Query::Backend(command, response));
         }
+    }
+
+    /// Records the weight that a backend of the first pool has in the first group, as the admin API does.
+    pub fn record_weight(&self, backend: u16) {
+        let command = self.shards_of(0).next().and_then(|shard| {
+            let counts = shard.backends_of(0).nth(backend.into())?;
+            worker::command_for(&shard.pool_settings()[0], backend, &counts)
+        });
+        if let Some(command) = command {
+            self.request(move |node, _| node.give(0, command));
+        }
+    }
+
+    /// Ends the hold of a pool in all groups, as `holdfast backends enable` does.
+    pub fn choose(&self, backend: (u16, u16)) {
+        for main_worker in self.queries.iter().step_by(self.workers.len()) {
+            main_worker.send(Query::Choose(backend, bounded(1).0));
+        }
+    }
+
+    /// Returns whether the node serves a group, and its main worker has begun to step the shards.
+    #[must_use]
+    pub fn is_active(&self, group: usize) -> bool {
+        self.serves(group) && self.workers[0].groups()[group].is_stepping()
     }
 
     /// Clears the sticky clients. The tables are so small that one query covers a shard.

@@ -58,7 +58,14 @@ fn miss_an_edit(plan: &mut Plan, random: &mut Random) {
     for node in (0..nodes).filter(|node| *node != stale) {
         add(random.magnitude(1, 300), Fault::Reload { node, edition: 1 });
     }
-    add(300, if random.one_in(8) { Fault::PowerCut } else { Fault::Restart { node: stale } });
+    add(
+        300,
+        if random.one_in(8) {
+            Fault::PowerCut { returns: true }
+        } else {
+            Fault::Restart { node: stale }
+        },
+    );
     for _ in 0..random.between(2, 6) {
         let node = if random.one_in(2) { stale } else { random.below(nodes as u64) as usize };
         add(random.magnitude(50, 1000), Fault::Renew { node });
@@ -68,7 +75,7 @@ fn miss_an_edit(plan: &mut Plan, random: &mut Random) {
         );
     }
     if random.one_in(6) {
-        add(random.magnitude(1, 1000), Fault::PowerCut);
+        add(random.magnitude(1, 1000), Fault::PowerCut { returns: true });
         add(3000, Fault::Renew { node: stale });
     }
 }

@@ -94,8 +94,8 @@ pub enum Fault {
     WallClockAhead { node: usize, by_ms: u64 },
     /// A node is killed at once, unless it is indispensable.
     Stop { node: usize },
-    /// All nodes are killed, and start again at different times.
-    PowerCut,
+    /// All nodes are killed, and start again at different times if the power `returns`.
+    PowerCut { returns: bool },
     /// `node` receives nothing from `peer` on the replication links.
     BlockPeer { node: usize, peer: usize, for_ns: u64 },
     /// A line drops all frames in one direction.
@@ -167,7 +167,7 @@ impl Fault {
             Fault::Stop { .. } => "kill before an edit",
             Fault::RollBack { .. } => "forced rollback",
             Fault::WallClockAhead { .. } => "wrong wall clock",
-            Fault::PowerCut => "power cut",
+            Fault::PowerCut { .. } => "power cut",
             Fault::Cut { line: (Station::Link(_), _), .. } => "link cut one way",
             Fault::Cut { line: (Station::SecondLink(_), _), .. } => "second link cut one way",
             Fault::Cut { .. } => "line cut one way",

@@ -112,11 +112,13 @@ pub enum Level {
     Races,
     /// Worlds in which a primary cannot confirm its role or cannot attract the traffic, or only one machine remains.
     Splits,
+    /// Worlds in which writers, stale marks and commands must survive restarts of any or all nodes.
+    Decisions,
 }
 
 impl Level {
     /// The levels that a default run covers in addition to [`Level::Full`].
-    pub const EXTRA: [Level; 31] = [
+    pub const EXTRA: [Level; 32] = [
         Level::Mixed,
         Level::Groups,
         Level::Replay,
@@ -148,5 +150,6 @@ impl Level {
         Level::Uptime,
         Level::Races,
         Level::Splits,
+        Level::Decisions,
     ];
 }

@@ -261,7 +261,7 @@ fn enter_phase(plan: &mut Plan, phase: Phase, core: usize, random: &mut Random) 
         Phase::Steady if plan.witness().is_some() => CALM_NS + WITNESS_LEADS_NS,
         Phase::Steady => CALM_NS,
         Phase::Start => {
-            plan.add_faults([(CALM_NS, Fault::PowerCut)]);
+            plan.add_faults([(CALM_NS, Fault::PowerCut { returns: true })]);
             CALM_NS + random.pick(&[0, 1]) * random.below(2 * S)
         }
         Phase::Join => {

@@ -68,7 +68,11 @@ fn steps(nodes: usize, random: &mut Random) -> Vec<Fault> {
         }
     }
     steps.extend(others().map(|node| Fault::RollBack { node }));
-    steps.push(if random.one_in(10) { Fault::PowerCut } else { Fault::Restart { node: absent } });
+    steps.push(if random.one_in(10) {
+        Fault::PowerCut { returns: true }
+    } else {
+        Fault::Restart { node: absent }
+    });
 
     for _ in 0..random.below(3) {
         steps.push(Fault::Renew { node: absent });

@@ -18,7 +18,7 @@ const BEGIN_NS: u64 = 500 * MS;
 /// The first primary serves alone by then, if its backup has left at the beginning.
 const ALONE_NS: u64 = 2500 * MS;
 /// The shortest holder timeout that applies to a cluster with a single writer.
-const WRITERS_WAIT_NS: u64 = 30 * S;
+pub(super) const WRITERS_WAIT_NS: u64 = 30 * S;
 
 /// What must be true at some time of a scenario.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,6 +29,8 @@ pub enum Expectation {
     Serves(usize),
     /// This node runs the file that it has reloaded.
     HasReloaded(usize),
+    /// No pool is held, and every acknowledged command is in effect.
+    KeptDecisions,
 }
 
 pub(super) fn plan(seed: u64) -> Plan {

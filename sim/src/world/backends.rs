@@ -4,6 +4,7 @@ mod access;
 mod affinity;
 mod commands;
 mod crowd;
+mod decisions;
 mod limits;
 mod replay;
 mod standby;
@@ -45,6 +46,7 @@ pub(super) struct Backends {
     /// The backends and sources of the connections that sent their FIN to the writer.
     finished: BTreeSet<(usize, AddrPort)>,
     commands: commands::Running,
+    decisions: decisions::Decisions,
 }
 
 /// Time after which a relay may give up on an unreachable backend.
@@ -77,6 +79,7 @@ impl Backends {
             writer: None,
             finished: BTreeSet::new(),
             commands: BTreeMap::new(),
+            decisions: Default::default(),
         }
     }
 
@@ -210,6 +213,7 @@ impl World {
             }
         }
 
+        self.follow_command(backend, weight);
         let (from_ns, applied_ns) = (self.now_ns, self.now_ns + COMMAND_APPLIED_NS);
         self.backends.is_reweighted = true;
         let outages = &mut self.backends.outages;

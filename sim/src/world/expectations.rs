@@ -16,6 +16,10 @@ impl World {
                 let serving = self.processes().filter(|(_, process)| process.serves(0));
                 ("the right node served", serving.map(|(node, _)| node).eq([node]))
             }
+            Expectation::KeptDecisions => {
+                self.check_decisions_are_kept()?;
+                ("all decisions were kept", true)
+            }
             Expectation::HasReloaded(node) => {
                 let mut process = self.nodes[node].process.iter();
                 ("the last machine reloaded", process.any(|it| it.directive(0).settings != 0))
@@ -26,8 +30,9 @@ impl World {
         }
 
         self.coverage.count("splits", name);
-        // The scenarios that lose the state have no clients.
-        self.outage.is_accounted_for = self.plan.hosts.iter().all(|host| host.jobs.is_empty());
+        // The scenarios that lose the state have no clients, or only check where they are sent.
+        self.outage.is_accounted_for =
+            self.plan.keeps_decisions || self.plan.hosts.iter().all(|host| host.jobs.is_empty());
         Ok(())
     }
 }

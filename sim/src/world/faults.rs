@@ -171,7 +171,10 @@ impl World {
             }
             Fault::Stop { node } if !self.must_defer_crash(node) => self.kill_node(node),
             Fault::Stop { .. } => {}
-            Fault::PowerCut => {
+            Fault::PowerCut { returns: false } => {
+                (0..self.nodes.len()).for_each(|node| self.kill_node(node))
+            }
+            Fault::PowerCut { returns: true } => {
                 for node in 0..self.nodes.len() {
                     self.kill_node(node);
                     let delay_ns = self.random.magnitude(1, 1500) * MS;

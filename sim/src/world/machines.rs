@@ -28,6 +28,7 @@ impl World {
         self.record.add(Impact::Disturbance, self.now_ns..self.now_ns + for_ns);
         if is_node {
             self.kill_node(voter);
+            self.nodes[voter].disk = Default::default();
             self.boot_after(voter, for_ns);
         } else {
             raft.stop_witness(self.now_ns + for_ns);

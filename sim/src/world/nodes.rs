@@ -99,6 +99,7 @@ impl World {
 
         let node = &mut self.nodes[index];
         (node.was_stopped, node.storing) = (false, None);
+        node.disk.interrupt();
         (node.starts, node.started_ns) = (node.starts + 1, self.now_ns);
         // Each boot gives the clock a new origin.
         let clock_ns = machine.clock_ns + node.starts * crate::plan::uptime::BOOT_STEP_NS;
@@ -111,7 +112,7 @@ impl World {
         node.process = Some(Process::start(
             self.now_ns,
             machine,
-            (registers, history),
+            (registers, history, &node.disk.groups),
             clock,
             incarnation,
             misconfig,

@@ -173,7 +173,7 @@ impl World {
             false if self.is_lost(0) => Ok(()),
             false => {
                 self.coverage.count("service", "segment forwarded by a backup");
-                self.check_writer(&sent).and_then(|()| self.checker.backup_forwarded(&sent))
+                self.check_writer(index, &sent).and_then(|()| self.checker.backup_forwarded(&sent))
             }
         };
         checked.map_err(|error| format!("fast path of node {index}: {error}"))?;
@@ -253,6 +253,8 @@ impl World {
         self.plan.groups().for_each(|group| self.sample_states(group, index));
         self.note_dispatcher(index);
         self.check_history(index)?;
+        self.poll_disk(index);
+        self.poll_decisions(index)?;
         self.process_outcome(index, outcome)?;
         self.execute_action(index)
     }
@@ -268,6 +270,9 @@ impl World {
             self.check_join(index, decision)?;
             self.check_conversion(index, decision)?;
             self.count_upgrade(index, decision);
+            if let controlplane::Event::PoolHeld { pool } = decision {
+                self.note_held_pool(index, pool)?;
+            }
         }
         self.plan.groups().try_for_each(|group| self.check_node(group, index))?;
         self.plan.groups().try_for_each(|group| self.check_earlier_promise(group, index))?;
@@ -333,7 +338,7 @@ impl World {
         let (group, mtu) = (self.plan.group_of(frame), self.plan.machines[index].mtu);
         self.outage.streams.check_sent(frame)?;
         self.check_ciphertext(group, frame)?;
-        self.check_writer(frame)?;
+        self.check_writer(index, frame)?;
         self.check_leases(index, at_ns, frame)?;
         let Some(run) = self.nodes[index].process.as_ref().filter(|_| !self.is_lost(group)) else {
             return Ok(());

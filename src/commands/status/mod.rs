@@ -19,7 +19,7 @@ use std::{
 };
 
 use admin::{AdminClient, AdminError, Status};
-use controlplane::{MemberStatus, NodeState, Outcome};
+use controlplane::{Event, MemberStatus, NodeState, Outcome};
 
 use crate::{
     cli::StatusArgs,
@@ -62,6 +62,9 @@ pub fn status(args: &StatusArgs) -> anyhow::Result<ExitCode> {
 /// Returns why `--check` fails. It covers the file too, because a restart cannot fail for a change
 /// that is blocked without leaving the connections unprotected.
 fn check(member: MemberStatus) -> Option<String> {
+    if let Some(pool) = member.held_pools.first() {
+        return Some(Event::PoolHeld { pool: pool.clone() }.to_string());
+    }
     if member.is_protected() {
         let Outcome::Blocked(reason) = member.outcome else { return None };
         return Some(format!("this node's file is not in effect: {reason}"));

@@ -5,7 +5,7 @@ use admin::{
     VotingStatus,
 };
 use controlplane::{
-    MemberStatus, NodeState,
+    Event, MemberStatus, NodeState,
     fitness::Test,
     status::{Gate, LanState, PathStatus, PeerStatus},
 };
@@ -52,6 +52,9 @@ impl Overview {
         }
 
         self.line("in sync", in_sync(status));
+        for pool in &member.held_pools {
+            self.line("", format!("NO SERVICE: {}", Event::PoolHeld { pool: pool.clone() }));
+        }
         if let Some(obstacle) = &member.takeover_obstacle {
             self.line("", format!("A TAKEOVER COULD FAIL: {obstacle}"));
         }
@@ -128,7 +131,7 @@ impl Overview {
         };
         self.line("connections", connections);
         if let Some(state) = &status.tls {
-            self.lines("TLS", tls::lines(state, &status.member.peers, now_unix()));
+            self.lines("TLS", tls::lines(state, now_unix()));
         }
         self.line("memory", memory(status));
         self.line("gate", gate(status));

@@ -1,14 +1,13 @@
 //! Formats a node's TLS counters and certificates.
 
 use admin::{CertificateStatus, TlsStatus};
-use controlplane::status::PeerStatus;
 
 use crate::output::text;
 
 const DAY_S: i64 = 86_400;
 
 /// Returns a line for the handshakes, one for any failures, and one for each problem with the TLS files.
-pub fn lines(tls: &TlsStatus, peers: &[PeerStatus], now_unix: u64) -> Vec<String> {
+pub fn lines(tls: &TlsStatus, now_unix: u64) -> Vec<String> {
     let [handshakes, resumed, in_progress] =
         [tls.handshakes, tls.resumed, tls.in_progress].map(text::count);
     let mut lines = vec![format!(
@@ -25,13 +24,6 @@ pub fn lines(tls: &TlsStatus, peers: &[PeerStatus], now_unix: u64) -> Vec<String
         lines.push(warning(&format!("{what} \"{}\"", entry.name), &entry.expiry, now_unix));
     }
     lines.extend(tls.client_problems.iter().map(|it| text::printable(&format!("WARNING: {it}"))));
-    lines.extend(peers.iter().filter(|peer| peer.client_trust_differs).map(|peer| {
-        format!(
-            "CLIENT CAs OR CRLs DIFFER on node {}, so a failover could admit revoked clients; copy the files to all \
-             nodes, then run `holdfast reload` on each",
-            peer.name
-        )
-    }));
     lines
 }
 
@@ -74,10 +66,7 @@ mod tests {
             client_problems: vec!["refused".into()],
             ..TlsStatus::default()
         };
-        let mut peers = crate::commands::status::testing::two_groups().member.peers;
-        peers[0].client_trust_differs = true;
-        let mut lines = lines(&tls, &peers, 100);
-        assert!(lines.pop().unwrap().contains(&format!("DIFFER on node {},", peers[0].name)));
+        let lines = lines(&tls, 100);
         let starts: Vec<_> = lines.iter().filter_map(|line| line.split(": a.pem").next()).collect();
         assert_eq!(
             starts[1..],

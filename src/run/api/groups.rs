@@ -26,6 +26,8 @@ pub fn aggregate(members: &[MemberStatus]) -> MemberStatus {
     node.takeover_obstacle = all().find_map(|member| member.takeover_obstacle.clone());
     let failed_tests = BTreeSet::from_iter(all().flat_map(|member| member.failed_tests.clone()));
     node.failed_tests = failed_tests.into_iter().collect();
+    let held_pools = BTreeSet::from_iter(all().flat_map(|member| member.held_pools.clone()));
+    node.held_pools = held_pools.into_iter().collect();
 
     node.drained = all().all(|member| member.drained);
     node.standby = all().all(|member| member.standby);

@@ -1,6 +1,7 @@
 //! The data source of the admin API. Queries the poll loops and the members, and combines their replies.
 
 mod backends;
+mod decisions;
 mod detours;
 mod networks;
 mod peers;

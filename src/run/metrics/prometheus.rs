@@ -153,7 +153,7 @@ pub fn text(status: &Status, latency: &LatencyReport) -> String {
     ports(status, &mut metrics);
     services(status, &mut metrics);
     pools(status, &mut metrics);
-    status.tls.iter().for_each(|it| tls(it, &status.member.peers, &mut metrics));
+    status.tls.iter().for_each(|it| tls(it, &mut metrics));
     let link = &status.link;
     let help = "Packets held in the gate until the log is confirmed.";
     metrics.gauge("gate_packets", help, &[], link.gate_waiting as f64);
@@ -404,6 +404,10 @@ fn services(status: &Status, metrics: &mut Metrics) {
 fn pools(status: &Status, metrics: &mut Metrics) {
     for pool in &status.pools {
         metrics.counters("pool", &[("pool", &pool.name)], &pool.counters);
+        let is_held = status.member.held_pools.contains(&pool.name);
+        let help = "Whether the pool serves no client, because this primary cannot know which backend has the current data.";
+        metrics.gauge("pool_held", help, &[("pool", &pool.name)], number(is_held));
+
         if let Some(standby) = &pool.standby {
             standby_protection(&pool.name, standby, metrics);
         }
@@ -471,7 +475,7 @@ fn standby_protection(pool: &str, standby: &StandbyStatus, metrics: &mut Metrics
     }
 }
 
-fn tls(tls: &TlsStatus, peers: &[controlplane::status::PeerStatus], metrics: &mut Metrics) {
+fn tls(tls: &TlsStatus, metrics: &mut Metrics) {
     for (name, help, value) in [
         ("handshakes", "Completed TLS handshakes, including resumed ones.", tls.handshakes),
         ("resumed", "TLS handshakes that resumed a session from a ticket.", tls.resumed),
@@ -498,11 +502,6 @@ fn tls(tls: &TlsStatus, peers: &[controlplane::status::PeerStatus], metrics: &mu
                     since the Unix epoch.";
         let name = "tls_client_trust_expiry_timestamp_seconds";
         metrics.gauge(name, help, &labels, expiry.expires_unix as f64);
-    }
-    for peer in peers {
-        let help = "1 if the peer has loaded other client CAs or revocation lists than this node.";
-        let differs = f64::from(peer.client_trust_differs);
-        metrics.gauge("tls_client_trust_differs", help, &[("peer", &peer.name)], differs);
     }
 }
 

@@ -5,6 +5,7 @@ mod report;
 mod retention;
 
 use std::{
+    collections::BTreeSet,
     path::PathBuf,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError, RwLock, Weak,
@@ -21,23 +22,22 @@ use engine::content::Content;
 use tracing::{info, warn};
 use worker::{
     LoadedSettings,
-    checks::{CommandJob, Findings},
+    checks::{CommandJob, Findings, Marks},
 };
 
 use super::{
     api::Sources,
-    check_commands,
+    check_commands, client_trust,
     detours::{self, Detours},
     events::Names,
     history::{self, HistoryFile},
     host_mode,
     logging::Logging,
-    marks::MarkStore,
     register::witness_obstacle,
 };
-use crate::certificates::{Certificates, TlsServices};
+use crate::certificates::{Certificates, SharedTrust, TlsServices};
 use config::{
-    NodeConfig,
+    Cluster, NodeConfig,
     changes::{self, Change, Effect, tls_obstacle},
     content_loader, content_manifest,
 };
@@ -83,7 +83,8 @@ pub struct ConfigStore {
     /// The configuration at startup, whose register and forward secrecy remain in effect.
     started: NodeConfig,
     pub certificates: Certificates,
-    pub marks: MarkStore,
+    /// The marks of all configurations, because the connections of an earlier one may still be open.
+    marks: Mutex<Marks>,
     pub detours: Detours,
     check_queue: Sender<CommandJob>,
     pub history: HistoryFile,
@@ -111,7 +112,6 @@ impl ConfigStore {
         config: NodeConfig,
         content: Arc<Content>,
         tls: TlsServices,
-        marks: MarkStore,
         check_queue: Sender<CommandJob>,
         log: &Arc<Logging>,
     ) -> Arc<Self> {
@@ -126,9 +126,9 @@ impl ConfigStore {
             detours: Detours::new(
                 started.node.host.as_ref().map(|host| host_mode::plan(&started, host)),
             ),
+            certificates: Certificates::new(tls, SharedTrust::open(&started.node.name)),
             started,
-            certificates: Certificates::new(tls),
-            marks,
+            marks: Mutex::default(),
             check_queue,
             loaded: RwLock::new(vec![first]),
             issued: Mutex::default(),
@@ -226,6 +226,7 @@ impl ConfigStore {
         self.renew_remaining_tls(running, &newest.file, report.as_ref(), parts);
         if !parts.renewed.is_empty() {
             info!(services = parts.renewed.join(","), "TLS files renewed");
+            parts.failed.extend(client_trust::await_sharing(&self.certificates, node)?);
         }
 
         self.store_history(node)?;
@@ -434,10 +435,30 @@ impl ConfigStore {
     /// Returns the initial state of a configuration's health checks.
     pub fn findings(&self, config: &NodeConfig) -> Arc<Findings> {
         let findings = Findings::new(&config.cluster.checks, &config.cluster.pools)
-            .with_marks(self.marks.marks_for(&config.cluster))
+            .with_marks(self.marks_for(&config.cluster))
             .with_commands(self.check_queue.clone())
             .with_sources(|backend| host_mode::check_sources(config, backend));
         Arc::new(findings)
+    }
+
+    fn marks_for(&self, cluster: &Cluster) -> Marks {
+        let addresses = |cluster: &Cluster| {
+            let pools = cluster.pools.iter().filter(|pool| pool.is_stateful());
+            BTreeSet::from_iter(
+                pools.flat_map(|pool| &pool.backends).map(|backend| backend.endpoint),
+            )
+        };
+        let in_use = addresses(&self.current().config.cluster);
+
+        let mut marks = self.marks.lock().unwrap_or_else(PoisonError::into_inner);
+        for address in addresses(cluster) {
+            let mark = marks.entry(address).or_default();
+            // A backend that is added again is no longer known to be current.
+            if !in_use.contains(&address) && !mark.live().is_stale() {
+                *mark = Arc::default();
+            }
+        }
+        marks.clone()
     }
 
     /// Returns each group's settings.

@@ -100,6 +100,11 @@ impl Group {
         }
     }
 
+    /// Returns whether the shard belongs to a node, which records its decisions.
+    pub fn is_enabled(&self) -> bool {
+        self.is_enabled
+    }
+
     pub fn enable(&mut self) {
         (self.is_enabled, self.decisions) = (true, Decisions::new());
     }

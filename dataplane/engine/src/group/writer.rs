@@ -6,7 +6,8 @@
 //! 2. Every shard logs the proposed writer, which resets its connections to all other backends.
 //! 3. Once those RSTs have left the gate, so that no takeover can revive the connections, the shard *votes*.
 //!
-//! A backend gets clients only while it has the votes of all shards. Until then, clients are queued.
+//! A backend gets clients only while it has the votes of all shards, and is in the record of decisions. Until then,
+//! clients are queued.
 
 use super::member::Member;
 use super::selection::PoolUpdate;
@@ -139,7 +140,7 @@ impl Member {
         let is_unanimous =
             vote.is_none_or(|key| self.ledger.counts.get(key) == shard.config.shards.into());
         Some(match pool.usable_writer(config) {
-            Some(writer) if is_unanimous => Choice::Backend(writer),
+            Some(writer) if is_unanimous && !pool.is_unrecorded => Choice::Backend(writer),
             _ if pool.first_eligible(config).is_some() => Choice::Full,
             _ => Choice::Unavailable,
         })

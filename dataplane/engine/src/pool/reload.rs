@@ -23,6 +23,7 @@ impl Pool {
     ) {
         (self.counts, self.replay_causes) = (old.counts, old.replay_causes);
         (self.writer, self.has_used_writer) = (old.writer, old.has_used_writer);
+        self.is_unrecorded = old.is_unrecorded;
         for ((index, backend), config) in (0..).zip(&mut self.backends).zip(&config.backends) {
             let Some(index) = matched.backend(index).map(usize::from) else { continue };
             let (old_config, old) = (&old_config.backends[index], &old.backends[index]);

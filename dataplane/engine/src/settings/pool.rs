@@ -345,6 +345,12 @@ impl PoolSettings {
         matches!(self.balance, Balance::SingleWriter { .. })
     }
 
+    /// Returns whether the choice of a backend depends on earlier ones, which must therefore be recorded.
+    #[must_use]
+    pub fn needs_record(&self) -> bool {
+        self.balance == Balance::SingleWriter { failback: false } || self.is_stateful()
+    }
+
     /// Returns whether connections can be relayed to this pool. The backends of a direct pool also own the VIP, so
     /// relaying to them requires another source address.
     #[must_use]

@@ -37,6 +37,7 @@ impl Shard {
         if update.writer.is_some() {
             let pool = &mut self.pools[usize::from(update.pool)];
             (pool.writer, pool.has_used_writer) = (update.writer, false);
+            pool.is_unrecorded |= self.config.pools[usize::from(update.pool)].needs_record();
             self.group.restart_election(&view!(self, self.relays.queues()), update.pool.into());
             self.relays().end_legs(|slots, _, id| update.displaces_leg(slots, id));
             self.forwarding().end_matching(|entry, _| entry.is_displaced_by(update));
@@ -59,6 +60,7 @@ impl Shard {
     /// Returns the index of a pool's single writer, if it has one that may receive clients.
     #[must_use]
     pub fn writer_of(&self, pool: u16) -> Option<u16> {
-        self.pools.get(usize::from(pool))?.usable_writer(&self.config.pools[usize::from(pool)])
+        let own = self.pools.get(usize::from(pool)).filter(|own| !own.is_unrecorded)?;
+        own.usable_writer(&self.config.pools[usize::from(pool)])
     }
 }

@@ -20,12 +20,14 @@ impl Shard {
         &self.config.pools
     }
 
-    /// Returns whether a segment is from a client of a pool with a single writer or a stateful standby, or belongs to a
-    /// forwarded connection of such a pool. A relay's backend never matches, so that it is not taken for dead.
+    /// Returns whether a segment is from a client of a pool that `is_selected` by its index, or belongs to a forwarded
+    /// connection of such a pool. A relay's backend never matches, so that it is not taken for dead.
     #[must_use]
-    pub fn feeds_writer(&self, segment: &Segment<'_>) -> bool {
+    pub fn feeds_pool(&self, segment: &Segment<'_>, is_selected: impl Fn(u16) -> bool) -> bool {
         if let Some(origin) = self.forwarded_of(segment) {
-            return self.forwarded_view(origin.id).is_some_and(|view| view.has_single_writer());
+            return self
+                .forwarded(origin.id)
+                .is_some_and(|connection| is_selected(connection.pool));
         }
 
         let service = match self.slots.find(segment) {
@@ -37,10 +39,7 @@ impl Shard {
             None => self.config.service_at(segment.flow.local),
         };
         let service = service.and_then(|service| self.config.services.get(usize::from(service)));
-        let pools = service.into_iter().flat_map(ServiceSettings::pools);
-        pools
-            .filter_map(|pool| self.config.pools.get(usize::from(pool)))
-            .any(|pool| pool.has_single_writer() || pool.is_stateful())
+        service.into_iter().flat_map(ServiceSettings::pools).any(is_selected)
     }
 
     /// Returns the counters of each pool, in configuration order.

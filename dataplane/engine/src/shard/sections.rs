@@ -59,6 +59,8 @@ const STICKY: u16 = 20;
 const UNPROVEN: u16 = 21;
 /// The section that holds the ports from SRV records.
 const PORTS: u16 = 22;
+/// The section that lists the pools that [wait for the record](super::recording).
+const UNRECORDED: u16 = 23;
 
 /// Marks a snapshot of release 0.7.0 or later. Given a lower value, 0.7.0 turns features off.
 const CURRENT_GENERATION: u8 = 3;
@@ -99,6 +101,7 @@ impl Shard {
         save_section(QUEUED, out, |out| self.forwarding.queued.save(out));
         save_section(REMOVED_BACKENDS, out, |out| save_removed(&self.pools, out));
         save_section(PORTS, out, |out| save_ports(&self.pools, out));
+        save_section(UNRECORDED, out, |out| self.save_unrecorded(out));
         save_section(WINDOWS, out, |out| self.save_windows(out));
         save_section(SLOW_READERS, out, |out| self.scheduler.save_slow_readers(out));
         save_section(FIXED_BUFFERS, out, |out| self.save_fixed_buffers(out));
@@ -137,6 +140,7 @@ impl Shard {
                 QUEUED => self.forwarding.queued.restore(&mut Reader::new(body))?,
                 REMOVED_BACKENDS => restore_removed(&mut self.pools, &mut Reader::new(body))?,
                 PORTS => restore_ports(&mut self.pools, &mut Reader::new(body))?,
+                UNRECORDED => self.restore_unrecorded(body)?,
                 WINDOWS => self.restore_windows(&mut Reader::new(body))?,
                 FIXED_BUFFERS => self.restore_fixed_buffers(&mut Reader::new(body))?,
                 SLOW_READERS => {

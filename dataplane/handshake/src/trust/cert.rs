@@ -60,12 +60,16 @@ impl Cert {
         self.parsed.tbs_certificate()
     }
 
+    pub fn not_before(&self) -> u64 {
+        self.fields().validity().not_before.to_unix_duration().as_secs()
+    }
+
     pub fn not_after(&self) -> u64 {
         certificate::not_after(&self.parsed)
     }
 
     pub fn check_validity(&self, now: u64) -> Result<(), CertificateError> {
-        if now < self.fields().validity().not_before.to_unix_duration().as_secs() {
+        if now < self.not_before() {
             return Err(CertificateError::NotValidYet);
         }
         if now > self.not_after() { Err(CertificateError::Expired) } else { Ok(()) }

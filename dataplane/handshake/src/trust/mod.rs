@@ -18,7 +18,9 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use pem_file::{Location, PemReader};
-use rustls::pki_types::{CertificateDer, SignatureVerificationAlgorithm};
+use rustls::pki_types::{
+    CertificateDer, CertificateRevocationListDer, SignatureVerificationAlgorithm,
+};
 use rustls::{CertificateError, DistinguishedName};
 
 use crate::{Digest, Environment, LoadError, digest};
@@ -43,6 +45,15 @@ pub struct ClientTrust {
     algorithms: Algorithms,
     pub(crate) subjects: Vec<DistinguishedName>,
     digest: Digest,
+    contents_digest: Digest,
+    der: TrustDer,
+}
+
+/// The client CAs and revocation lists of a service in DER, without anything else that their files contain.
+#[derive(Clone, Debug, Default)]
+pub struct TrustDer {
+    pub authorities: Vec<Vec<u8>>,
+    pub crls: Vec<Vec<u8>>,
 }
 
 impl ClientTrust {
@@ -52,9 +63,32 @@ impl ClientTrust {
         crl_file: Option<&Path>,
         environment: &Environment,
     ) -> Result<ClientTrust, LoadError> {
+        let authorities = reader.certificates(ca_file)?;
+        let crls = crl_file.map_or(Ok(Vec::new()), |file| reader.crls(file))?;
+        ClientTrust::new(authorities, crls, environment)
+    }
+
+    /// `file` is where `der` is stored, for messages.
+    pub(crate) fn from_der(
+        der: TrustDer,
+        file: &Path,
+        environment: &Environment,
+    ) -> Result<ClientTrust, LoadError> {
+        let location = || Location { file: file.into(), line: 1 };
+        let authorities = der.authorities.into_iter().map(|der| (location(), der.into())).collect();
+        let crls = der.crls.into_iter().map(|der| (location(), der.into())).collect();
+        ClientTrust::new(authorities, crls, environment)
+    }
+
+    fn new(
+        certificates: Vec<(Location, CertificateDer<'static>)>,
+        lists: Vec<(Location, CertificateRevocationListDer<'static>)>,
+        environment: &Environment,
+    ) -> Result<ClientTrust, LoadError> {
         let (mut authorities, mut subjects, mut crls) = (Vec::new(), Vec::new(), Vec::new());
-        let mut digests = BTreeSet::from([digest([RULES])]);
-        for (location, der) in reader.certificates(ca_file)? {
+        let mut digests = BTreeSet::new();
+        let mut all = TrustDer::default();
+        for (location, der) in certificates {
             let (Ok(cert), Ok(anchor)) =
                 (Cert::parse(&der), webpki::anchor_from_trusted_cert(&der))
             else {
@@ -63,16 +97,47 @@ impl ClientTrust {
             digests.insert(digest([&der]));
             subjects.push(DistinguishedName::in_sequence(&anchor.subject));
             authorities.push((location, cert));
+            all.authorities.push(der.to_vec());
         }
-        for (location, der) in crl_file.map_or(Ok(Vec::new()), |file| reader.crls(file))? {
+        for (location, der) in lists {
             digests.insert(digest([&der]));
             match Crl::parse(&der) {
                 Ok(crl) => crls.push((location, crl)),
                 Err(error) => return Err(LoadError::InvalidCrl(location, error.to_string())),
             }
+            all.crls.push(der.to_vec());
         }
+
+        let contents_digest = digest(&digests);
+        digests.insert(digest([RULES]));
         let algorithms = environment.provider.signature_verification_algorithms.all;
-        Ok(ClientTrust { authorities, crls, algorithms, subjects, digest: digest(digests) })
+        Ok(ClientTrust {
+            authorities,
+            crls,
+            algorithms,
+            subjects,
+            digest: digest(digests),
+            contents_digest,
+            der: all,
+        })
+    }
+
+    /// Like [`Self::digest`], but the same in every release, so that it can be stored.
+    #[must_use]
+    pub fn contents_digest(&self) -> [u8; 32] {
+        self.contents_digest
+    }
+
+    #[must_use]
+    pub fn der(&self) -> &TrustDer {
+        &self.der
+    }
+
+    /// Returns when the newest CA or list was issued, in seconds since 1970.
+    #[must_use]
+    pub fn issued_unix(&self) -> u64 {
+        let lists = self.crls.iter().map(|(_, crl)| crl.this_update);
+        self.listed().map(Cert::not_before).chain(lists).max().unwrap_or(0)
     }
 
     /// Identifies the CAs and lists, regardless of their order, their formatting and the file names.

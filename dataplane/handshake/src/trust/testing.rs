@@ -21,6 +21,8 @@ static LOCATION: LazyLock<Location> = LazyLock::new(|| {
 pub fn check_chain(trusted: &[&[u8]], leaf: &[u8], others: &[&[u8]]) -> bool {
     let parse = |all: &[&[u8]]| Vec::from_iter(all.iter().filter_map(|der| Cert::parse(der).ok()));
     let trust = ClientTrust {
+        contents_digest: Default::default(),
+        der: Default::default(),
         authorities: parse(trusted).into_iter().map(|cert| (LOCATION.clone(), cert)).collect(),
         crls: Vec::new(),
         algorithms: rustls::crypto::aws_lc_rs::default_provider()

@@ -1,4 +1,4 @@
-//! The staleness of each backend address, shared by a node's workers and the thread that stores it on disk.
+//! The staleness of each backend address, shared by a node's workers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,8 +17,6 @@ pub type Marks = BTreeMap<Endpoint, Arc<Mark>>;
 pub struct Mark {
     /// The latest value in any of the node's shards.
     live: AtomicU32,
-    /// The value that outlasts the shards.
-    stored: AtomicU32,
     has_accepted: AtomicBool,
     /// The value that follows from a refused check. It is numbered, so it cannot undo a later removal of the mark.
     refused: AtomicU32,
@@ -31,11 +29,6 @@ impl Mark {
         Staleness::from_bits(self.live.load(Relaxed))
     }
 
-    #[must_use]
-    pub fn stored(&self) -> Staleness {
-        Staleness::from_bits(self.stored.load(Relaxed))
-    }
-
     /// Raises the live value to `new`, and returns the previous value.
     pub fn raise(&self, new: Staleness) -> Staleness {
         let known = self.live();
@@ -45,36 +38,6 @@ impl Mark {
         } else {
             known
         }
-    }
-
-    /// Raises the stored value to one from the disk of this node or a peer.
-    pub fn recall(&self, value: Staleness) {
-        self.stored.fetch_max(value.bits(), Relaxed);
-    }
-
-    /// Updates the stored value from the live one, and returns it. A live mark replaces even a later value, because a
-    /// cluster that has started without this node's disk numbers its marks independently.
-    pub fn settle(&self) -> Staleness {
-        let live = self.live();
-        if live.is_stale() {
-            self.stored.store(live.bits(), Relaxed)
-        } else {
-            self.recall(live)
-        }
-        self.stored()
-    }
-
-    /// Returns the stored value if it is a mark that the shards have never had.
-    #[must_use]
-    pub fn unknown_mark(&self) -> Option<Staleness> {
-        let (stored, live) = (self.stored(), self.live());
-        (stored.is_stale() && !live.is_stale() && stored > live).then_some(stored)
-    }
-
-    /// Discards both values.
-    pub fn reset(&self) {
-        self.forget();
-        self.stored.store(0, Relaxed);
     }
 
     pub(super) fn forget(&self) {
@@ -105,16 +68,6 @@ impl Mark {
         let has_accepted =
             self.has_accepted.load(Relaxed) && self.has_accepted.swap(false, Relaxed);
         if has_accepted { value.max(Staleness::SEEN) } else { value }
-    }
-
-    /// Returns the value that a primary derives from the stored one. `own` is the value of one of its shards.
-    pub(crate) fn restored(&self, own: Staleness, is_last: impl Fn() -> bool) -> Staleness {
-        match self.unknown_mark() {
-            _ if own.max(self.live()) == Staleness::default() => self.stored(),
-            // An isolated node marks the backend that it cannot reach. Its return must not stop the pool.
-            Some(mark) if is_last() => mark.cleared(),
-            mark => mark.unwrap_or_default(),
-        }
     }
 }
 
@@ -148,25 +101,5 @@ mod tests {
         mark.record_check(0, false);
         mark.raise(Staleness::SEEN.refused().cleared());
         assert!(!mark.take_checks(0, || false).is_stale());
-    }
-
-    #[test]
-    fn stored_value_can_mark_a_backend_of_a_running_cluster_but_cannot_clear_one() {
-        let (new, seen) = (Staleness::default(), Staleness::SEEN);
-        let (stale, cleared) = (seen.refused(), seen.refused().cleared());
-        for (stored, live, is_last, expected) in [
-            (stale, new, true, stale),
-            (cleared, new, false, cleared),
-            (stale, seen, false, stale),
-            (stale, seen, true, cleared),
-            (stale, cleared, false, cleared),
-            (cleared, stale, false, stale),
-        ] {
-            let mark = Mark::default();
-            mark.recall(stored);
-            mark.raise(live);
-            mark.raise(mark.restored(live, || is_last));
-            assert_eq!((mark.live(), mark.settle()), (expected, expected), "{stored:?} {live:?}");
-        }
     }
 }

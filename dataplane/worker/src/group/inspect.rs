@@ -72,6 +72,9 @@ impl<N: Nic> Group<N> {
                     let _gone =
                         reply_to.try_send(self.replica.clear_staleness(now_us, backend, io));
                 }
+                Query::Choose(backend, reply_to) => {
+                    let _gone = reply_to.try_send(self.replica.choose_backend(backend));
+                }
                 Query::Settings(settings, reply_to) => {
                     self.replica.register_settings(settings);
                     let _gone = reply_to.try_send(());

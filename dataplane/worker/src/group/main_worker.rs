@@ -38,6 +38,12 @@ impl MainWorker {
         let report = self.collect_report(now_us, gap_us, checks, replica, io);
 
         let group = replica.ownership.group;
+        if replica.has_observation()
+            && let Some(observation) = replica.take_observation()
+        {
+            control_plane.observe(group.into(), observation);
+        }
+
         let Io { ports, counters, node, .. } = io;
         let mut send = |path: Path, peer, datagram: &[u8]| {
             let to = Destination::control(peer, node.control_port_of(group));
@@ -49,6 +55,10 @@ impl MainWorker {
         if *secrets != replica.log.secrets {
             replica.log.secrets.clone_from(secrets);
             replica.mailbox.publish_secrets(secrets);
+        }
+        if let Some(orders) = control_plane.take_orders(group.into()) {
+            replica.mailbox.publish_orders(&orders);
+            replica.decisions.set_orders(orders);
         }
         replica.mailbox.publish(now_us, &directive, &replica.directive);
         directive

@@ -86,6 +86,9 @@ impl<N: Nic> Group<N> {
             None => {
                 let Some((published_us, directive)) = self.replica.mailbox.read() else { return };
                 self.replica.mailbox.read_secrets(&mut self.replica.log.secrets);
+                if let Some(orders) = self.replica.mailbox.take_orders() {
+                    self.replica.decisions.set_orders(orders);
+                }
                 // If the main worker has stalled, its directive may be stale: the node may no longer be primary.
                 let fresh = now_us.saturating_sub(published_us) <= io.node.detection_timeout_us;
                 (fresh && published_us >= self.stalled_until_us, directive)
@@ -117,6 +120,12 @@ impl<N: Nic> Group<N> {
         let has_passed = replica.routed.is_some() && replica.poll_routed(now_us, io);
         replica.log.send(now_us, io);
         busy || has_passed
+    }
+
+    /// Returns whether the shards are serving clients, with the settings and the decisions that are in effect.
+    #[must_use]
+    pub fn is_stepping(&self) -> bool {
+        self.replica.ownership.serves() && !self.replica.blocked
     }
 
     pub(crate) fn has_queries(&self) -> bool {

@@ -65,7 +65,7 @@ impl<N: Nic> Group<N> {
     ) {
         let buffers = self.replica.is_buffering();
         let common_case =
-            !buffers && self.replica.ownership.serves() && !self.replica.directive.stops_writers;
+            !buffers && self.replica.ownership.serves() && !self.replica.stops_pools();
         let mode = RxMode { buffers, common_case };
         if common_case
             && self.replica.shards.slots.first().is_some_and(|slot| slot.shard.is_large())

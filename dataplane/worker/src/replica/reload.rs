@@ -153,6 +153,7 @@ impl<N: Nic> Replica<N> {
         }
 
         self.settings_due = false;
+        self.decisions.note_change();
         // A pool that the reload has added must get its marks before its first client.
         self.next_staleness_us = 0;
         self.shards.drop_old_settings();

@@ -13,7 +13,7 @@ use engine::settings::Balance;
 /// The backend that received the latest SYN.
 #[derive(Debug)]
 pub(in crate::world) struct Writer {
-    backend: usize,
+    pub backend: usize,
     /// The time of that SYN.
     offered_ns: u64,
     /// When the backend was last sent data.
@@ -24,10 +24,10 @@ pub(in crate::world) struct Writer {
 
 impl World {
     /// Checks a frame that a node sends on the LAN.
-    pub(in crate::world) fn check_writer(&mut self, frame: &[u8]) -> CheckResult {
-        if !self.plan.machines[0].shard.pools.first().is_some_and(|it| it.has_single_writer())
-            || self.is_lost(0)
-        {
+    pub(in crate::world) fn check_writer(&mut self, node: usize, frame: &[u8]) -> CheckResult {
+        let Some(pool) = self.plan.machines[0].shard.pools.first() else { return Ok(()) };
+        let is_checked = pool.has_single_writer() && !self.is_lost(0);
+        if !is_checked && !self.plan.keeps_decisions {
             return Ok(());
         }
         // In a direct pool, only the MAC address identifies the backend.
@@ -39,6 +39,13 @@ impl World {
         else {
             return Ok(());
         };
+        if header.has(flags::SYN) && self.plan.keeps_decisions {
+            self.check_offer(node, backend)?;
+        }
+        if !is_checked {
+            return Ok(());
+        }
+
         if header.has(flags::SYN) {
             self.check_choice(backend)?;
             self.backends.finished.remove(&(backend, header.source));

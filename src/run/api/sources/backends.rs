@@ -20,7 +20,6 @@ use worker::{
 };
 
 use super::{QUERY_TIMEOUT, Sources, removed, send_query};
-use crate::run::marks::Record;
 use config::Cluster;
 
 const MAX_WEIGHT: u16 = 256;
@@ -63,6 +62,10 @@ impl Sources {
                 "this node is the primary, but is {silence}; start its peer or the witness, or see \
                  `holdfast promote --help` if both are down"
             ),
+            None if members.iter().all(|member| member.state == NodeState::Starting) => {
+                "this node is still starting; see `holdfast status`, and repeat the command later"
+                    .into()
+            }
             None => {
                 "cannot reach a primary that runs this release; run the command on the primary \
                      shown by `holdfast status`"
@@ -132,17 +135,7 @@ impl Sources {
         }
     }
 
-    /// Reports a stored mark to the primary of the first group. Returns whether it was delivered.
-    pub fn report_mark(&self, record: Record) -> bool {
-        let _one_at_a_time = self.command_lock.lock().unwrap_or_else(PoisonError::into_inner);
-        self.send_to_primary(0, &record).unwrap_or(false)
-    }
-
     fn execute_for_peer(&self, group: usize, text: &[u8]) -> anyhow::Result<bool> {
-        if let Ok(record) = serde_json::from_slice(text) {
-            self.configs.marks.recall(record);
-            return Ok(true);
-        }
         let command: BackendCommand = serde_json::from_slice(text)?;
         let done = self.execute(group, &command)?;
         if done {
@@ -213,6 +206,10 @@ impl Sources {
     ) -> Result<bool, RequestError> {
         let resolved = self.resolve(group, command)?;
         let Resolved { pool, backend, weight } = resolved;
+        if command.clear_stale && !self.end_hold(group, &command.pool, (pool, backend))? {
+            return Ok(false);
+        }
+
         // The other groups adopt the first group's change. Repeating it could remove a newer mark.
         let mut staleness = Staleness::default();
         if command.clear_stale && group == 0 {
@@ -232,7 +229,11 @@ impl Sources {
                 return Ok(false);
             }
         }
-        Ok(self.wait_for(group, resolved, staleness)?)
+        if !self.wait_for(group, resolved, staleness)? {
+            return Ok(false);
+        }
+        self.record_command(group, (pool, backend), weight, staleness)?;
+        Ok(true)
     }
 
     fn resolve(&self, group: usize, command: &BackendCommand) -> Result<Resolved, RequestError> {

@@ -151,6 +151,21 @@ fn new_writer_gets_no_client_until_every_shard_has_confirmed() {
 }
 
 #[test]
+fn new_writer_gets_no_client_until_it_is_recorded_even_after_a_failover() {
+    let mut rig = rig(2, |it| it.pools[0].balance = Balance::SingleWriter { failback: false });
+    rig.connect(8);
+    rig.withholds_record = true;
+    rig.change(0, BackendChange::Weight(0));
+    rig.fail_over();
+    rig.connect(8);
+    assert_eq!(rig.spread(), [0; 3]);
+
+    rig.withholds_record = false;
+    rig.settle();
+    assert_eq!(rig.clients_of(1), Vec::from_iter(8..16));
+}
+
+#[test]
 fn writer_that_moves_or_is_removed_loses_its_connections() {
     let mut rig = rig(2, |it| it.pools[0].balance = Balance::SingleWriter { failback: false });
     rig.connect(8);

@@ -25,6 +25,8 @@ pub struct Rig {
     pub config: SettingsBuilder,
     /// The shard whose log is not being confirmed.
     pub unconfirmed: Option<usize>,
+    /// Whether new writers and stale marks remain unrecorded.
+    pub withholds_record: bool,
     /// Whether new connections pass a guard. Without one, only the steps enforce the limits.
     pub is_guarded: bool,
     /// The number of addresses that the clients use in turn.
@@ -49,6 +51,7 @@ impl Rig {
         let mut rig = Rig {
             config: SettingsBuilder::clone(&group),
             unconfirmed: None,
+            withholds_record: false,
             is_guarded: false,
             addresses: 1,
             silent: None,
@@ -246,6 +249,12 @@ impl Rig {
             {
                 self.input(index, |shard, now, out| shard.update_pool(now, &update, out));
                 busy = true;
+            }
+            for pool in Vec::from_iter(self.shards[index][0].unrecorded_pools()) {
+                if !self.withholds_record {
+                    self.input(index, |shard, now, out| shard.confirm_record(now, pool, out));
+                    busy = true;
+                }
             }
             busy |= self.shards[index][0]
                 .membership()

@@ -104,11 +104,6 @@ impl<N: Nic> Replica<N> {
         shard.skip_ports(1);
         shard.membership().share_clients(&self.ledger);
 
-        // A stored mark may come from a peer, and be newer than the shard's.
-        for mark in shard.marks().filter_map(|own| self.config.checks.mark(own.address)) {
-            mark.raise(mark.stored());
-        }
-
         self.mailbox.set_owner(&shard);
         self.has_lost_connections |= !lost.is_empty();
         self.shards.insert(shard, &self.config.shard);

@@ -68,6 +68,7 @@ impl<N: Nic> Replica<N> {
         let Role::Primary(mode) = self.directive.role else { return };
         self.state = State::Serving;
         self.settings_due = true;
+        self.decisions.begin(!self.uses_log_time);
         self.ownership.in_service = true;
         self.serving_since_us = Some(now_us);
         self.shards.set_owners(self.mailbox.owners());

@@ -6,7 +6,7 @@
 
 use contract::Path;
 use engine::settings::PoolSettings;
-use engine::shard::Origin;
+use engine::shard::{Origin, Shard};
 use engine::wire::icmp_error::IcmpError;
 use engine::wire::segment::Segment;
 use engine::wire::{Checksums, ethernet};
@@ -41,8 +41,13 @@ impl<N: Nic> Replica<N> {
         }
     }
 
-    /// Returns a verified segment, unless it is for a pool that the directive has stopped, or another worker must decide
-    /// that.
+    /// Returns whether the directive has stopped any pools, or some are held.
+    #[inline]
+    pub(crate) fn stops_pools(&self) -> bool {
+        self.directive.stops_writers || !self.decisions.held().is_empty()
+    }
+
+    /// Returns a verified segment, unless it is for a stopped pool, or another worker must decide that.
     #[inline]
     pub(crate) fn unless_stopped(
         &mut self,
@@ -50,11 +55,7 @@ impl<N: Nic> Replica<N> {
         frame: N::Frame,
         io: &mut Io<N>,
     ) -> Option<N::Frame> {
-        if self.directive.stops_writers {
-            self.drop_if_for_writer(hash, frame, io)
-        } else {
-            Some(frame)
-        }
+        if self.stops_pools() { self.drop_if_for_writer(hash, frame, io) } else { Some(frame) }
     }
 
     #[cold]
@@ -68,12 +69,19 @@ impl<N: Nic> Replica<N> {
 
         let segment = Segment::parse(&frame.bytes()[ethernet::HEADER_LEN..], Checksums::Trusted);
         if let (Ok(segment), Some(slot)) = (segment, self.shards.slot(shard))
-            && !slot.shard.feeds_writer(&segment)
+            && !slot.shard.feeds_pool(&segment, |pool| self.is_stopped(&slot.shard, pool))
         {
             return Some(frame);
         }
         io.counters.drop_not_serving += 1;
         None
+    }
+
+    fn is_stopped(&self, shard: &Shard, pool: u16) -> bool {
+        let has_writer = |config: &PoolSettings| config.has_single_writer() || config.is_stateful();
+        self.decisions.held().contains(&pool)
+            || self.directive.stops_writers
+                && shard.pool_settings().get(usize::from(pool)).is_some_and(has_writer)
     }
 
     /// Takes the connections of single-writer pools back from the kernel, which keeps forwarding all others.

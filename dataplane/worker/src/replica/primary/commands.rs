@@ -149,6 +149,9 @@ impl<N: Nic> Replica<N> {
         command: &BackendUpdate,
         io: &mut Io<N>,
     ) -> bool {
+        if !matches!(command.change, BackendChange::Up | BackendChange::Down) {
+            self.decisions.note_change();
+        }
         let input: Input<'_> = Input::Command(command);
         if !command.ends {
             return self.log_and_step(index, now, input, io);

@@ -23,14 +23,7 @@ impl<N: Nic> Replica<N> {
         let mut busy = false;
         for index in 0..self.shards.slots.len() {
             while let Some(update) = self.next_pool_update(index) {
-                let input = Input::PoolUpdate(update);
-                let is_logged = match update.writer {
-                    Some(_) => self.log_and_end(index, now, input, io, |shard, id| {
-                        shard.forwarded(id).is_some_and(|entry| entry.is_displaced_by(&update))
-                    }),
-                    None => self.log_and_step(index, now, input, io),
-                };
-                if !is_logged {
+                if !self.update_pool(index, now, update, io) {
                     self.ledger.notify();
                     return busy;
                 }
@@ -40,6 +33,25 @@ impl<N: Nic> Replica<N> {
 
         self.wake_overtakers(now, io);
         busy
+    }
+
+    /// Logs and applies one update. Returns false if the log or the gate is full.
+    pub(super) fn update_pool(
+        &mut self,
+        index: usize,
+        now: Now,
+        update: PoolUpdate,
+        io: &mut Io<N>,
+    ) -> bool {
+        let input = Input::PoolUpdate(update);
+        if update.writer.is_none() {
+            return self.log_and_step(index, now, input, io);
+        }
+
+        self.decisions.note_change();
+        self.log_and_end(index, now, input, io, |shard, id| {
+            shard.forwarded(id).is_some_and(|entry| entry.is_displaced_by(&update))
+        })
     }
 
     fn next_pool_update(&mut self, index: usize) -> Option<PoolUpdate> {

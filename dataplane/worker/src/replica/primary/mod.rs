@@ -8,6 +8,7 @@ pub(crate) mod backlog;
 pub(super) mod backup_backends;
 pub(super) mod budget;
 mod commands;
+pub(crate) mod decisions;
 pub(super) mod early;
 pub(super) mod egress;
 pub(crate) mod handshakes;
@@ -120,9 +121,15 @@ impl<N: Nic> Replica<N> {
 
         let mut blocked = self.process_icmp_errors(now, io);
         blocked |= self.execute_commands(now, io);
+        if self.decisions.is_due() && !self.sync_decisions(now, io) {
+            self.blocked = true;
+            self.end_batch(io);
+            return true;
+        }
         let is_sync_due = self.publish_staleness(now_us, io);
         if is_sync_due {
             self.adopt_staleness(now, io);
+            self.review_marks(io);
             self.rotate_ticket_key(now, io);
             self.publish_ticket_keys(io);
         }
@@ -159,7 +166,7 @@ impl<N: Nic> Replica<N> {
             self.update_replicated_time();
         }
         self.emit_ended(io);
-        busy || is_saving
+        busy || is_saving || self.decisions.is_due() || self.has_observation()
     }
 
     /// Steps the shards in turn, until all are done or blocked, or the work budget is spent.

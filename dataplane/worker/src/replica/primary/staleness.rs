@@ -2,7 +2,7 @@
 //!
 //! Every worker publishes its shards' marks in the node's [`Findings`](crate::checks::Findings), in any role. A primary
 //! logs a command for each shard that lacks one. Marks therefore also reach other groups, through the copies of this
-//! group's shards on their primaries. Only a primary acts on refused health checks and on stored marks.
+//! group's shards on their primaries. Only a primary acts on refused health checks.
 
 use engine::shard::{BackendMark, Staleness};
 
@@ -40,7 +40,7 @@ impl<N: Nic> Replica<N> {
     }
 
     /// Returns the marks of the shard at `index`, each with the node's mark for the same address.
-    fn marks_of(&self, index: usize) -> impl Iterator<Item = (BackendMark, &Mark)> {
+    pub(super) fn marks_of(&self, index: usize) -> impl Iterator<Item = (BackendMark, &Mark)> {
         let marks = self.shards.slots.get(index).into_iter().flat_map(|slot| slot.shard.marks());
         marks.filter_map(|own| Some((own, self.config.checks.mark(own.address)?)))
     }
@@ -62,12 +62,9 @@ impl<N: Nic> Replica<N> {
             others.all(|(it, node)| it.staleness.max(node.live()).is_stale())
         };
         let serves = self.ownership.serves();
-        for (own, node) in self.marks_of(0).filter(|_| serves) {
-            raise(own, node, node.restored(own.observed, || is_last(own)));
-        }
         for (own, node) in self.marks_of(0).filter(|_| runs_checks) {
             let checked = node.take_checks(now_us, || is_last(own));
-            if serves {
+            if serves && !self.decisions.held().contains(&own.pool) {
                 raise(own, node, checked);
             }
         }

@@ -141,6 +141,7 @@ impl RelayContext<'_> {
             let same = marks_in(self.config, self.pools, pool).find(is_older);
             if let Some(own) = same.and_then(|it| self.pools[pool].staleness_mut(it.backend)) {
                 *own = new;
+                self.pools[pool].is_unrecorded |= new.is_stale() && self.group.is_enabled();
                 self.wake_first(pool);
             }
         }
@@ -250,6 +251,7 @@ pub(in crate::relay) fn reload_standbys(cx: &mut RelayContext<'_>, old: &OldMark
             let joins = earlier(address).is_none() || preferred.is_some_and(|it| it != address);
             if has_data && joins {
                 *own = own.marked(ReplayCause::MissedWrite);
+                cx.pools[index].is_unrecorded |= cx.group.is_enabled();
             }
         }
     }

@@ -104,6 +104,20 @@ fn both_backends_receive_the_data_and_the_client_receives_one_copy() {
 }
 
 #[test]
+fn response_of_only_one_backend_waits_until_the_others_mark_is_recorded() {
+    let mut scenario = run(BOTH, "x", [serves("abc", Stay), serves("abc", Stay)]);
+    scenario.net.input(|shard, _, _| shard.share_limits());
+    scenario.send(0, "", Reset);
+    scenario.send(1, "def", Fin);
+    scenario.assert_stale(0, Some(ActiveLost));
+    assert!(scenario.received() == "abc" && !scenario.client.fin_received);
+
+    scenario.net.input(|shard, now, out| shard.confirm_record(now, 0, out));
+    scenario.run_ms(100);
+    assert!(scenario.received() == "abcdef" && scenario.client.fin_received);
+}
+
+#[test]
 fn connection_continues_on_either_backend_from_the_same_byte() {
     for (lost, cause, stalled) in [(0, ActiveLost, ActiveStalled), (1, StandbyLost, StandbyLost)] {
         for failure in [Fin, Reset, Vanish].into_iter().filter(|it| lost == 0 || *it != Vanish) {

@@ -1,21 +1,27 @@
 //! Loads the TLS files of a node's services, and decides which version of them the workers use.
 //!
 //! Files are local to a node, so a reload replaces them immediately. Settings such as `tls_alpn` are shared, so a
-//! service whose settings change keeps its old files until all nodes have agreed on the new configuration.
+//! service whose settings change keeps its old files until all nodes have agreed on the new configuration. The client
+//! CAs and revocation lists in use are [the newest of any node](shared_trust).
+
+mod shared_trust;
 
 use std::{
     collections::{BTreeMap, VecDeque},
     path::Path,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::AtomicU64},
     time::SystemTime,
 };
 
 use admin::{CertificateStatus, ClientTrustStatus, TlsStatus};
 use config::{NodeConfig, ServiceTls};
+use crossbeam::channel::{Receiver, Sender, bounded};
 use handshake::{
     Acceptor, CertificateInfo, ClientTrust, Environment, Service, ServiceSettings, TrustKind,
 };
-use runner::TrustDigest;
+use tracing::{error, info};
+
+pub use shared_trust::SharedTrust;
 
 /// The remaining validity below which `holdfast status` warns.
 const EXPIRY_WARNING_S: u64 = 14 * 86_400;
@@ -23,7 +29,11 @@ const EXPIRY_WARNING_S: u64 = 14 * 86_400;
 const MAX_OFFERS: usize = 4;
 
 pub fn now_unix() -> u64 {
-    SystemTime::UNIX_EPOCH.elapsed().map_or(0, |elapsed| elapsed.as_secs())
+    now_unix_us() / 1_000_000
+}
+
+pub fn now_unix_us() -> u64 {
+    SystemTime::UNIX_EPOCH.elapsed().map_or(0, |elapsed| elapsed.as_micros() as u64)
 }
 
 /// The services that terminate TLS, by name, each with the settings that it was loaded with.
@@ -123,19 +133,14 @@ impl TlsServices {
     }
 }
 
-/// Returns the digest of all client CAs and revocation lists, if a service requires client certificates.
-fn trust_digest(services: &TlsServices) -> Option<u64> {
-    let digests: Vec<_> = services.client_trust().flat_map(|(_, trust)| trust.digest()).collect();
-    let hash = blake3::hash(&digests);
-    let digest = u64::from_le_bytes(std::array::from_fn(|index| hash.as_bytes()[index]));
-    (!digests.is_empty()).then_some(digest)
-}
-
 /// The TLS services of a running node.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Certificates {
     pub acceptor: Arc<Acceptor>,
-    pub trust: TrustDigest,
+    /// Signals that the [`SharedTrust`] may have changed.
+    pub changed: (Sender<()>, Receiver<()>),
+    /// The [number of changes](SharedTrust::changes) that have been stored and offered to the peers.
+    pub stored_changes: AtomicU64,
     state: Mutex<State>,
 }
 
@@ -145,28 +150,95 @@ struct State {
     active: BTreeMap<String, ServiceTls>,
     /// The services of recent reloads, oldest first.
     offers: VecDeque<TlsServices>,
-    /// The services in the acceptor. A new service is installed early, so that it is ready for its first client.
+    /// The services in the acceptor, with this node's own files. A new service is installed early, so that it is ready
+    /// for its first client.
     installed: TlsServices,
+    trust: SharedTrust,
+    /// The installed services whose client CAs come from another node, each with the service that it replaces.
+    replaced: BTreeMap<String, (Service, Service)>,
 }
 
 impl State {
-    fn in_use(&self) -> TlsServices {
+    /// Returns the installed services, with the client CAs that apply.
+    fn effective(&self) -> TlsServices {
         let mut services = self.installed.0.clone();
-        services.retain(|name, _| self.active.contains_key(name));
+        for (name, (_, service)) in &mut services {
+            if let Some((_, replacement)) = self.replaced.get(name) {
+                service.clone_from(replacement);
+            }
+        }
         TlsServices(services)
+    }
+
+    /// Shares changes to this node's client CAs, and gives the services those of other nodes if they are newer.
+    fn share_trust(&mut self) {
+        let mut before = std::mem::take(&mut self.replaced);
+        for (name, (_, own)) in &self.installed.0 {
+            let Some(trust) = own.client_trust().filter(|_| self.active.contains_key(name)) else {
+                continue;
+            };
+            self.trust.note_own(name, trust, now_unix_us());
+            if self.trust.is_in_effect(name, trust) {
+                continue;
+            }
+
+            let known = before.remove(name).filter(|(original, replacement)| {
+                original.is_equivalent(own)
+                    && replacement
+                        .client_trust()
+                        .is_some_and(|it| self.trust.is_in_effect(name, it))
+            });
+            let build = || {
+                let service = own.with_trust(
+                    self.trust.der(name)?,
+                    self.trust.path(),
+                    &Environment::default(),
+                )?;
+                info!(service = name, "client CAs and revocation lists taken from another node");
+                anyhow::Ok((own.clone(), service))
+            };
+            match known.map_or_else(build, Ok) {
+                Ok(both) => _ = self.replaced.insert(name.clone(), both),
+                Err(error) => error!(
+                    service = name,
+                    "cannot use the client CAs of another node: {error}; copy its files"
+                ),
+            }
+        }
+    }
+
+    /// Returns whether a service would admit clients by other CAs than the cluster's.
+    fn is_outdated(&self, name: &str, service: &Service) -> bool {
+        self.active.contains_key(name)
+            && service.client_trust().is_some_and(|trust| !self.trust.is_in_effect(name, trust))
     }
 }
 
 impl Certificates {
     /// Installs the services that the node starts with.
-    pub fn new(services: TlsServices) -> Certificates {
-        let active = services.0.iter().map(|(name, (tls, _))| (name.clone(), tls.clone()));
-        let certificates = Certificates::default();
-        let mut state = certificates.lock();
-        (state.active, state.installed) = (active.collect(), services);
-        certificates.install(&mut state);
-        drop(state);
+    pub fn new(installed: TlsServices, trust: SharedTrust) -> Certificates {
+        let active =
+            installed.0.iter().map(|(name, (tls, _))| (name.clone(), tls.clone())).collect();
+        let certificates = Certificates {
+            acceptor: Arc::default(),
+            changed: bounded(1),
+            stored_changes: AtomicU64::new(0),
+            state: Mutex::new(State { active, installed, trust, ..State::default() }),
+        };
+        certificates.install(&mut certificates.lock());
         certificates
+    }
+
+    /// Adopts the newer client CAs and revocation lists in a peer's document.
+    pub fn merge_trust(&self, document: &[u8]) -> serde_json::Result<()> {
+        let mut state = self.lock();
+        state.trust.merge(document)?;
+        self.install(&mut state);
+        Ok(())
+    }
+
+    pub fn read_trust<T>(&self, read: impl FnOnce(&SharedTrust) -> T) -> T {
+        read(&self.lock().trust)
     }
 
     /// Adds the services of a reload, and returns the names of those whose files it has replaced.
@@ -233,24 +305,44 @@ impl Certificates {
     }
 
     /// Adds the state of the files in use to `status`.
-    pub fn status(&self, status: TlsStatus) -> TlsStatus {
-        let services = self.lock().in_use();
+    pub fn status(&self, mut status: TlsStatus) -> TlsStatus {
+        let state = self.lock();
+        let mut services = state.effective();
+        services.0.retain(|name, _| state.active.contains_key(name));
+
+        let installed = state.installed.0.iter();
+        for (name, _) in installed.filter(|(name, (_, own))| state.is_outdated(name, own)) {
+            status.client_problems.push(match state.replaced.contains_key(name) {
+                true => format!(
+                    "service {name}: another node's newer client CAs and revocation lists are in use; update this \
+                     node's files"
+                ),
+                false => format!(
+                    "service {name}: cannot use another node's client CAs, so all handshakes fail here; see the log"
+                ),
+            });
+        }
+        drop(state);
         services.status(status)
     }
 
     /// Installs the newest version of each service that matches the active settings.
     fn install(&self, state: &mut State) {
-        let State { active, offers, installed } = state;
+        let State { active, offers, installed, .. } = state;
         installed.0.retain(|name, _| active.contains_key(name));
         for (name, offered) in offers.iter().flat_map(|offer| &offer.0) {
             if active.get(name).is_none_or(|tls| *tls == offered.0) {
                 installed.0.insert(name.clone(), offered.clone());
             }
         }
-        let services =
-            installed.0.iter().map(|(name, (_, service))| (name.clone(), service.clone()));
-        self.acceptor.install(services.collect());
-        self.trust.set(trust_digest(&state.in_use()));
+        state.share_trust();
+
+        // A service that cannot use the cluster's revocation lists admits nobody.
+        let services = state.effective().0.into_iter().map(|(name, (_, service))| (name, service));
+        self.acceptor.install(
+            services.filter(|(name, service)| !state.is_outdated(name, service)).collect(),
+        );
+        let _already_signaled = self.changed.0.try_send(());
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -281,7 +373,7 @@ mod tests {
 
     #[test]
     fn only_an_expired_replacement_is_rejected() {
-        let certificates = Certificates::new(load("expired.pem", "").0);
+        let certificates = Certificates::new(load("expired.pem", "").0, SharedTrust::default());
         let offer = |file| certificates.offer(load(file, "").0);
         assert!(certificates.status(TlsStatus::default()).certificates[0].expires_soon);
         assert_eq!(offer("expired.pem"), Ok(Vec::new()));
@@ -293,7 +385,7 @@ mod tests {
 
     #[test]
     fn shared_settings_wait_for_the_other_nodes() {
-        let certificates = Certificates::new(load("ecdsa.pem", "").0);
+        let certificates = Certificates::new(load("ecdsa.pem", "").0, SharedTrust::default());
         let (changed, settings) = load("renewed.pem", "tls_alpn = 'a'");
         assert_eq!(certificates.offer(changed), Ok(Vec::new()));
         certificates.offer(load("rsa.pem", "tls_alpn = 'b'").0).unwrap();
@@ -307,27 +399,92 @@ mod tests {
         assert_eq!(in_use(&certificates), "");
     }
 
-    #[test]
-    fn status_and_digest_follow_the_client_files() {
+    /// Loads a service that requires client certificates, with or without a revocation list.
+    fn with_clients(has_list: bool) -> TlsServices {
         let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/dataplane/handshake/testdata");
-        let ca = format!("tls_client_ca_file = '{directory}/ca.pem'");
-        let certificates = Certificates::new(load("ecdsa.pem", &ca).0);
-        let first = certificates.trust.get().unwrap();
-        certificates.offer(load("renewed.pem", &ca).0).unwrap();
-        assert_eq!(certificates.trust.get(), Some(first));
-        let with_crl = format!("{ca}\ntls_crl_file = '{directory}/crl.pem'");
-        certificates.offer(load("renewed.pem", &with_crl).0).unwrap();
-        assert_ne!(certificates.trust.get().unwrap(), first);
-        let entries = certificates.status(TlsStatus::default()).client_trust;
-        let entries: Vec<_> = entries.iter().map(|it| (&*it.kind, &*it.name)).collect();
-        assert_eq!(entries, [("ca", "CN=Test Root"), ("crl", "CN=Test Root")]);
-        certificates.activate(&BTreeMap::new());
-        assert_eq!(certificates.trust.get(), None);
+        let list =
+            if has_list { format!("tls_crl_file = '{directory}/crl.pem'") } else { String::new() };
+        load("ecdsa.pem", &format!("tls_client_ca_file = '{directory}/ca.pem'\n{list}")).0
+    }
+
+    fn trusted(certificates: &Certificates) -> Vec<String> {
+        let entries = certificates.status(TlsStatus::default()).client_trust.into_iter();
+        entries.map(|entry| format!("{} {}", entry.kind, entry.name)).collect()
+    }
+
+    fn exchange(nodes: [&Certificates; 2]) {
+        let documents = nodes.map(|node| node.read_trust(SharedTrust::to_json).unwrap().1);
+        nodes[0].merge_trust(documents[1].as_bytes()).unwrap();
+        nodes[1].merge_trust(documents[0].as_bytes()).unwrap();
+    }
+
+    const WITH_LIST: [&str; 2] = ["ca CN=Test Root", "crl CN=Test Root"];
+
+    #[test]
+    fn edit_of_one_node_applies_to_both_until_the_next_edit() {
+        let [left, right] =
+            [(); 2].map(|()| Certificates::new(with_clients(false), SharedTrust::default()));
+        left.offer(with_clients(true)).unwrap();
+        exchange([&left, &right]);
+        assert_eq!(trusted(&right), WITH_LIST);
+        assert!(
+            right.status(TlsStatus::default()).client_problems[0]
+                .contains("update this node's files")
+        );
+
+        right.offer(with_clients(false)).unwrap();
+        exchange([&left, &right]);
+        assert_eq!(
+            [trusted(&left), trusted(&right)],
+            [WITH_LIST; 2],
+            "an unchanged file is no edit"
+        );
+
+        left.offer(with_clients(false)).unwrap();
+        exchange([&left, &right]);
+        assert_eq!(trusted(&right), WITH_LIST[..1]);
+    }
+
+    #[test]
+    fn outdated_files_undo_no_edit_after_a_restart_or_on_a_new_machine() {
+        let [left, right] =
+            [(); 2].map(|()| Certificates::new(with_clients(false), SharedTrust::default()));
+        left.offer(with_clients(true)).unwrap();
+        exchange([&left, &right]);
+
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, right.read_trust(SharedTrust::to_json).unwrap().0).unwrap();
+        let restarted =
+            Certificates::new(with_clients(false), SharedTrust::at(file.path().into()).unwrap());
+        assert_eq!(trusted(&restarted), WITH_LIST);
+
+        let new = Certificates::new(with_clients(false), SharedTrust::default());
+        exchange([&left, &new]);
+        assert_eq!([trusted(&left), trusted(&new)], [WITH_LIST; 2]);
+    }
+
+    #[test]
+    fn stored_file_opens() {
+        let stored =
+            Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/stored/0.8.0/client-trust.json");
+        let copy = tempfile::NamedTempFile::new().unwrap();
+        std::fs::copy(stored, &copy).unwrap();
+        let shared = SharedTrust::at(copy.path().into()).unwrap();
+
+        let (_, own) = &with_clients(false).0["web"];
+        let service = own
+            .with_trust(shared.der("tls").unwrap(), copy.path(), &Environment::default())
+            .unwrap();
+        let trust = service.client_trust().unwrap();
+        let entries =
+            Vec::from_iter(trust.expiries().into_iter().map(|entry| (entry.kind, entry.name)));
+        assert_eq!(entries, [(TrustKind::Ca, "CN=ca".into()), (TrustKind::Crl, "CN=ca".into())]);
+        assert!(shared.is_in_effect("tls", trust), "the stored digest must not change");
     }
 
     #[test]
     fn new_service_is_installed_before_it_is_active() {
-        let certificates = Certificates::new(TlsServices::default());
+        let certificates = Certificates::new(TlsServices::default(), SharedTrust::default());
         certificates.offer(load("ecdsa.pem", "").0).unwrap();
         assert!(certificates.lock().installed.0.contains_key("web"));
         assert_eq!(in_use(&certificates), "");

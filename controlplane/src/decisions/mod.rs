@@ -1,0 +1,404 @@
+//! Keeps a group's [record of decisions](contract::decisions) on every node, and decides whether a node may act on it.
+//!
+//! Commands are merged in any order. The writers and marks cannot be merged, so only the *author* changes them, which is
+//! a primary whose record is *current*. A change is *settled* once it is on the disks of the author and of all nodes
+//! that follow its log, and its stamp is in a binding register. Only then do clients see its effects.
+//!
+//! A record is therefore current if any of these holds:
+//!
+//! - The node has followed an author's log since it copied that author's record.
+//! - It covers the stamp in a binding register.
+//! - The register has no stamp, and the node has compared its record with those of all peers.
+//! - The node of a pair was the last to serve, and its peer has been absent since.
+//! - Neither the node nor a binding register has ever had a record.
+//! - An operator has chosen a backend.
+
+mod disk;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+
+use contract::decisions::{Command, Observation, Orders, Record, Stamp, Writers};
+use contract::{MAX_PEERS, PeerIndex};
+
+use crate::events::Event;
+use crate::manifest::Manifest;
+use crate::member::{Member, Standing};
+use crate::node_state::NodeState;
+use crate::register::{Register, RegisterKind, View};
+use disk::Disk;
+pub use disk::{Stored, Write};
+
+/// What each author adds to the version at first, so that it outranks any unsettled changes of its predecessor.
+const TERM: u64 = 1 << 16;
+
+/// How long a pool is held before that is logged. After a cold start, the peers' records arrive sooner.
+const REPORT_AFTER_US: u64 = 1_500_000;
+
+/// The progress of a group's record, for a command that waits for it.
+#[derive(Debug, Clone)]
+pub struct Progress {
+    pub record: Record,
+    /// The record is on this node's disk.
+    pub is_written: bool,
+    /// The in-sync and joining peers have stored it too.
+    pub is_shared: bool,
+    pub held_pools: Vec<String>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Keeper {
+    stored: Stored,
+    disk: Disk,
+    /// The last record fetched from each peer, with its ID.
+    copies: [Option<(u64, Record)>; MAX_PEERS],
+    is_current: bool,
+    is_author: bool,
+    /// A primary that keeps no record has served, and this node has not inherited its shards.
+    has_missed_decisions: bool,
+    /// The latest stamp that was settled.
+    settled: Option<Stamp>,
+    observation: Option<Observation>,
+    commands: Vec<Command>,
+    held_pools: Vec<String>,
+    /// When to log the held pools.
+    report_at_us: Option<u64>,
+    /// Whether the peers, the disk and the workers have been given the record.
+    is_published: bool,
+    orders: Arc<Orders>,
+    has_new_orders: bool,
+    /// The difference between the time since 1970 and the node's clock.
+    unix_offset_us: u64,
+}
+
+/// The inputs of one step.
+struct Situation<'a> {
+    now_us: u64,
+    standing: Standing<'a>,
+    view: &'a View,
+    /// The peers with which this node shares a log.
+    has_log: [bool; MAX_PEERS],
+}
+
+impl Situation<'_> {
+    fn has_binding_register(&self) -> bool {
+        self.standing.register == RegisterKind::Binding && !self.standing.is_promoted
+    }
+
+    /// Returns the primary of the view, if it is a peer that is serving.
+    fn primary(&self) -> Option<PeerIndex> {
+        let peers = self.standing.peers;
+        let (index, _) = peers.reachable(self.now_us).find(|(index, beat)| {
+            beat.state == NodeState::Primary && peers[*index].id() == self.view.primary
+        })?;
+        Some(index)
+    }
+
+    /// Returns whether a peer has stored the record that this node announces.
+    fn has_stored(&self, peer: PeerIndex) -> bool {
+        let peers = self.standing.peers;
+        let own = peers.documents.announcement.decisions;
+        peers.announcement(self.now_us, peer).is_some_and(|it| it.is_stored && it.decisions == own)
+    }
+
+    /// Returns whether the nodes that could take over have stored the record. One of release 0.7.0 gets only the shards.
+    fn is_shared(&self) -> bool {
+        let peers = self.standing.peers;
+        peers.indices().all(|peer| {
+            let may_take_over =
+                self.standing.in_sync[peer.as_usize()] || self.has_log[peer.as_usize()];
+            let keeps_none =
+                peers[peer].heartbeat().is_some_and(|it| it.fields.documents.is_none());
+            !may_take_over || keeps_none || self.has_stored(peer)
+        })
+    }
+}
+
+impl<R: Register> Member<R> {
+    fn situation(&self, now_us: u64) -> Situation<'_> {
+        let has_log = self.directive().logs.map(|log| log.is_some());
+        Situation { now_us, standing: self.standing(), view: self.view(), has_log }
+    }
+}
+
+impl Keeper {
+    pub fn new(stored: Stored, unix_offset_us: u64) -> Keeper {
+        Keeper { stored, unix_offset_us, ..Keeper::default() }
+    }
+
+    /// Queues an observation for the next step.
+    pub fn observe(&mut self, observation: Observation) {
+        self.observation = Some(observation);
+    }
+
+    /// Queues an operator's command for the next step.
+    pub fn give(&mut self, command: Command) {
+        self.commands.push(command);
+    }
+
+    pub fn take_orders(&mut self) -> Option<Arc<Orders>> {
+        std::mem::take(&mut self.has_new_orders).then(|| Arc::clone(&self.orders))
+    }
+
+    pub fn take_write(&mut self, group: usize) -> Option<Write> {
+        let number = self.disk.take_request()?;
+        Some(Write { group, stored: self.stored.clone(), number })
+    }
+
+    pub fn note_written(&mut self, now_us: u64, write: &Write) {
+        self.disk.note_written(now_us, write);
+    }
+
+    pub fn held_pools(&self) -> &[String] {
+        &self.held_pools
+    }
+
+    pub fn progress<R: Register>(&self, now_us: u64, member: &Member<R>) -> Progress {
+        let is_up_to_date = self.commands.is_empty() && self.observation.is_none();
+        Progress {
+            record: self.stored.record.clone(),
+            is_written: is_up_to_date && self.disk.is_written(),
+            is_shared: is_up_to_date && member.situation(now_us).is_shared(),
+            held_pools: self.held_pools.clone(),
+        }
+    }
+
+    /// Runs between the member's decisions and its messages.
+    pub fn step<R: Register>(&mut self, now_us: u64, member: &mut Member<R>) {
+        let mut has_changed = self.fetch(now_us, member);
+        let situation = member.situation(now_us);
+        let observation = self.observation.take();
+
+        has_changed |= self.adopt(&situation);
+        has_changed |= self.review(&situation, observation.as_ref());
+        let held_pools = match observation {
+            _ if situation.standing.state != NodeState::Primary => Some(Vec::new()),
+            Some(mut observation) => {
+                has_changed |= self.apply_writers(&situation, observation.writers);
+                self.commands.splice(..0, observation.commands.drain(..));
+                // The workers may not know yet that the record has become current.
+                (self.orders.is_current == self.is_current).then_some(observation.held)
+            }
+            None => None,
+        };
+        for command in self.commands.drain(..) {
+            self.stored.record.commands.give(command, now_us.wrapping_add(self.unix_offset_us));
+            has_changed = true;
+        }
+
+        let is_alone = situation.standing.peers.reachable(now_us).next().is_none();
+        let is_sole = (self.stored.is_sole
+            || self.is_author && self.stored.record.stamp.version > 0)
+            && situation.standing.register == RegisterKind::Pair
+            && is_alone;
+        if has_changed || is_sole != self.stored.is_sole {
+            self.stored.is_sole = is_sole;
+            self.disk.note_change(now_us);
+        }
+
+        self.publish(now_us, has_changed, member);
+        self.report_held(now_us, held_pools, member);
+    }
+
+    /// Takes the records that have arrived, and merges their commands. Returns whether that has changed any.
+    fn fetch<R: Register>(&mut self, now_us: u64, member: &mut Member<R>) -> bool {
+        let mut has_changed = false;
+        for peer in member.peers().indices() {
+            let Some((id, bytes)) = member.peers_mut().poll_decisions(now_us, peer) else {
+                continue;
+            };
+            let Ok(record) = serde_json::from_slice::<Record>(&bytes) else { continue };
+
+            let commands = &mut self.stored.record.commands;
+            let before = commands.clone();
+            commands.merge(&record.commands);
+            has_changed |= *commands != before;
+            self.copies[peer.as_usize()] = Some((id, record));
+        }
+        has_changed
+    }
+
+    /// Returns the record that a peer announces, if it has arrived.
+    fn record_of(&self, situation: &Situation<'_>, peer: PeerIndex) -> Option<&Record> {
+        let peers = situation.standing.peers;
+        let id = peers.announcement(situation.now_us, peer)?.decisions;
+        match &self.copies[peer.as_usize()] {
+            Some((known, record)) if *known == id => Some(record),
+            _ => (id == peers.documents.announcement.decisions).then_some(&self.orders.record),
+        }
+    }
+
+    /// Replaces the writers with the author's or, if there is none, with the best ones. Returns whether it has.
+    fn adopt(&mut self, situation: &Situation<'_>) -> bool {
+        let (peers, own) = (situation.standing.peers, &self.stored.record);
+        let is_author =
+            |peer: &_| peers.announcement(situation.now_us, *peer).is_some_and(|it| it.is_author);
+        let rank = |record: &&Record| {
+            (situation.view.decided.is_some_and(|stamp| record.covers(stamp)), record.stamp)
+        };
+
+        let best = match situation.primary().filter(is_author) {
+            Some(author) => self.record_of(situation, author),
+            None if self.is_current => None,
+            None => {
+                let others = peers.indices().filter_map(|peer| self.record_of(situation, peer));
+                others.chain([own]).max_by_key(rank)
+            }
+        };
+        let differs = |best: &&Record| {
+            (best.stamp, best.base, &best.writers) != (own.stamp, own.base, &own.writers)
+        };
+        let Some(best) = best.filter(differs) else { return false };
+
+        self.stored.record = Record { commands: own.commands.clone(), ..best.clone() };
+        true
+    }
+
+    /// Decides whether the record is current, and starts an author's term. Returns whether the record has changed.
+    fn review(&mut self, situation: &Situation<'_>, observation: Option<&Observation>) -> bool {
+        let (state, was_author) = (situation.standing.state, self.is_author);
+        let announced = |peer| situation.standing.peers.announcement(situation.now_us, peer);
+        let primary = situation.primary();
+        let keeps_none = primary.is_some_and(|peer| announced(peer).is_none());
+        let has_copy = primary.is_some_and(|peer| {
+            announced(peer).is_some_and(|it| it.is_author && it.is_stored)
+                && self
+                    .record_of(situation, peer)
+                    .is_some_and(|it| it.stamp == self.stored.record.stamp)
+        });
+
+        self.is_current = match state {
+            NodeState::Primary => self.is_current || self.can_know(situation, observation),
+            NodeState::Joining if primary.is_some() => has_copy || keeps_none,
+            NodeState::Joining | NodeState::Backup => self.is_current || has_copy,
+            _ => false,
+        };
+        self.is_author = self.is_current && state == NodeState::Primary;
+        self.has_missed_decisions = !self.is_current && (self.has_missed_decisions || keeps_none);
+
+        let record = &mut self.stored.record;
+        if keeps_none && state == NodeState::Joining {
+            // The shards bring all decisions, and this node's own are from before a rollback.
+            let has_any = !record.writers.pools.is_empty() || !record.commands.all().is_empty();
+            record.writers.pools.clear();
+            record.commands = Default::default();
+            return has_any;
+        }
+
+        let begins_term = self.is_author && !was_author && !record.writers.pools.is_empty();
+        if begins_term {
+            self.advance(situation, TERM);
+        }
+        begins_term
+    }
+
+    /// Returns whether a primary that has not followed an author has a current record.
+    fn can_know(&self, situation: &Situation<'_>, observation: Option<&Observation>) -> bool {
+        let (peers, record) = (situation.standing.peers, &self.stored.record);
+        if observation.is_some_and(|observed| observed.writers.is_some()) {
+            return true;
+        }
+
+        let is_compared = |peer: PeerIndex| match peers.announcement(situation.now_us, peer) {
+            Some(announced) => announced.is_stored && self.record_of(situation, peer).is_some(),
+            None => peers.reachable(situation.now_us).any(|(other, _)| other == peer),
+        };
+        let has_compared_all = peers.indices().all(is_compared);
+        if self.has_missed_decisions
+            || !peers.reachable(situation.now_us).all(|(peer, _)| is_compared(peer))
+        {
+            return false;
+        }
+
+        // Without a register, an empty disk may as well belong to a machine that replaces another.
+        let is_first = situation.has_binding_register()
+            && record.stamp.version == 0
+            && observation.is_some_and(|observed| !observed.held.is_empty());
+        match situation.view.decided {
+            Some(stamp) => {
+                record.covers(stamp) && (situation.has_binding_register() || has_compared_all)
+            }
+            None => has_compared_all || self.stored.is_sole || is_first,
+        }
+    }
+
+    /// Records the observed writers. Returns whether they are new.
+    fn apply_writers(&mut self, situation: &Situation<'_>, writers: Option<Writers>) -> bool {
+        let record = &mut self.stored.record;
+        let Some(writers) = writers.filter(|new| self.is_author && *new != record.writers) else {
+            return false;
+        };
+
+        record.writers = writers;
+        let is_own = record.stamp.author == situation.standing.peers.identity().incarnation.0;
+        self.advance(situation, if is_own { 1 } else { TERM });
+        true
+    }
+
+    fn advance(&mut self, situation: &Situation<'_>, step: u64) {
+        let record = &mut self.stored.record;
+        let author = situation.standing.peers.identity().incarnation.0;
+        record.stamp = Stamp { version: record.stamp.version.saturating_add(step), author };
+        record.base = situation.view.decided;
+    }
+
+    /// Updates what the peers, the register and the workers get.
+    fn publish<R: Register>(&mut self, now_us: u64, has_changed: bool, member: &mut Member<R>) {
+        let record = &self.stored.record;
+        let before = (member.peers().documents.announcement, member.peers().documents.stamp);
+        let is_new = has_changed || !std::mem::replace(&mut self.is_published, true);
+        if is_new {
+            let text = serde_json::to_string(record).expect("a record always serializes to JSON");
+            member.peers_mut().documents.set_decisions(Manifest::new(text));
+        }
+
+        let situation = member.situation(now_us);
+        let peers = situation.standing.peers;
+        let is_stored = self.is_author && self.disk.is_done(now_us) && situation.is_shared();
+        let needs_stamp = situation.has_binding_register()
+            && record.stamp.author == peers.identity().incarnation.0;
+        // If every node has the record, none can start with an earlier one.
+        let is_everywhere = peers.indices().all(|peer| situation.has_stored(peer));
+        if is_stored
+            && (!needs_stamp || is_everywhere || situation.view.decided == Some(record.stamp))
+        {
+            self.settled = Some(record.stamp);
+        }
+
+        let documents = &mut member.peers_mut().documents;
+        documents.stamp = (is_stored && needs_stamp).then_some(record.stamp);
+        documents.announcement.is_stored = self.disk.is_done(now_us) && !self.stored.is_sole;
+        documents.announcement.is_author = self.is_author;
+        if (documents.announcement, documents.stamp) != before {
+            member.wake().expedite_heartbeat(now_us);
+        }
+
+        let (is_current, is_settled) = (self.is_current, self.settled == Some(record.stamp));
+        if is_new || (is_current, is_settled) != (self.orders.is_current, self.orders.is_settled) {
+            self.orders = Arc::new(Orders { record: record.clone(), is_current, is_settled });
+            self.has_new_orders = true;
+        }
+    }
+
+    /// `new` is `None` if the held pools have not been observed again.
+    fn report_held<R: Register>(
+        &mut self,
+        now_us: u64,
+        new: Option<Vec<String>>,
+        member: &mut Member<R>,
+    ) {
+        if let Some(pools) = new {
+            if pools.iter().any(|pool| !self.held_pools.contains(pool)) {
+                self.report_at_us = Some(now_us + REPORT_AFTER_US);
+            }
+            self.held_pools = pools;
+        }
+
+        if self.report_at_us.take_if(|at_us| now_us >= *at_us).is_some() {
+            for pool in &self.held_pools {
+                member.log(now_us, Event::PoolHeld { pool: pool.clone() });
+            }
+        }
+    }
+}

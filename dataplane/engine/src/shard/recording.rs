@@ -1,0 +1,81 @@
+//! Withholds the effects of a new writer or a stale mark until the node has recorded it, as the gate withholds a packet
+//! until a backup has its cause. A new writer gets no client, and a stateful standby pool sends nothing to its clients.
+
+use super::Shard;
+use crate::addr::Endpoint;
+use crate::egress::Egress;
+use crate::service::relay::Side;
+use crate::snapshot::{Reader, SnapshotError, Writer};
+use crate::tcp::State;
+use crate::time::Instant;
+
+impl Shard {
+    /// Returns the indices of the pools that wait for the record.
+    pub fn unrecorded_pools(&self) -> impl Iterator<Item = u16> {
+        (0..).zip(&self.pools).filter(|(_, pool)| pool.is_unrecorded).map(|(index, _)| index)
+    }
+
+    /// Returns the address of a pool's single writer, even if it is unavailable.
+    #[must_use]
+    pub fn writer_address(&self, pool: u16) -> Option<Endpoint> {
+        self.pools.get(usize::from(pool))?.writer
+    }
+
+    /// Makes a pool wait for the record. If it `keeps_writer`, an earlier primary may have used that backend, so it does
+    /// not give way. Replicated like a [`step`](Self::step).
+    pub fn await_record(&mut self, now: Instant, index: u16, keeps_writer: bool) {
+        self.now = self.now.max(now);
+        let Some(pool) = self.pools.get_mut(usize::from(index)) else { return };
+
+        pool.is_unrecorded = true;
+        pool.has_used_writer |= keeps_writer && pool.writer.is_some();
+        self.group.touch(index.into());
+    }
+
+    /// Ends a pool's wait for the record. Replicated like a [`step`](Self::step).
+    pub fn confirm_record<E: Egress>(&mut self, now: Instant, index: u16, egress: &mut E) {
+        self.now = self.now.max(now);
+        if usize::from(index) >= self.pools.len() {
+            return;
+        }
+
+        if self.config.pools[usize::from(index)].is_stateful() {
+            for id in 0..self.slots.all().len() as u32 {
+                if self.withholds_output(id) {
+                    self.enqueue(id);
+                }
+            }
+        }
+        self.pools[usize::from(index)].is_unrecorded = false;
+        self.relays().wake_first(index.into());
+        self.send_all(egress, self.config.max_packets_per_step);
+    }
+
+    /// Returns whether a connection is a client whose responses may come from only one backend, although the other is
+    /// not recorded as stale yet.
+    #[inline]
+    pub(super) fn withholds_output(&self, id: u32) -> bool {
+        let Some(relay) = self.slots.relay(id) else { return false };
+        let is_unrecorded = |pool: &usize| self.pools.get(*pool).is_some_and(|it| it.is_unrecorded);
+
+        relay.pool().filter(is_unrecorded).is_some_and(|pool| {
+            self.config.pools[pool].is_stateful()
+                && !relay.is_attached(Side::Backend)
+                && self.slots.tcb(id).is_some_and(|tcb| tcb.state != State::Closed)
+        })
+    }
+
+    pub(super) fn save_unrecorded(&self, out: &mut Writer<'_>) {
+        self.unrecorded_pools().for_each(|pool| out.u16(pool));
+    }
+
+    pub(super) fn restore_unrecorded(&mut self, body: &[u8]) -> Result<(), SnapshotError> {
+        let (input, what) = (&mut Reader::new(body), "unrecorded pool");
+        while input.remaining() > 0 {
+            let index = input.u16(what)?;
+            let pool = self.pools.get_mut(usize::from(index));
+            pool.ok_or_else(|| input.invalid(what, index.into()))?.is_unrecorded = true;
+        }
+        Ok(())
+    }
+}
