@@ -148,6 +148,8 @@ impl Site {
         let node = lab.primary();
         let epoch = lab.node(node).epoch;
         for member in ["m0", "m1"] {
+            // The kernel reports at most one loss of carrier per second, and a late report would cut off the whole bond.
+            elapse(1_100);
             rewire(lab, &format!("set_cable {node} {member} down"));
             self.await_metric(
                 node,
