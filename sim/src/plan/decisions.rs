@@ -18,13 +18,13 @@ const CLIENT_INTERVAL_NS: u64 = 700 * MS;
 
 pub(super) fn plan(seed: u64) -> Plan {
     let random = &mut Random::new(seed, 3600);
-    let is_stateful = seed % 3 == 2;
+    let (has_writer, is_stateful) = (seed.is_multiple_of(3), seed % 3 == 2);
     let level = if is_stateful { Level::Store } else { Level::Mixed };
     let mut plan = Plan::find(random, &[level], |plan| {
         (is_stateful || plan.has_exchanges() && plan.session_pool().is_none())
             && plan.machines[0].shard.pools.len() == 1
             && plan.backends.len() > 1
-            && (plan.groups().len() == 1 || seed % 3 != 0)
+            && (plan.groups().len() == 1 || !has_writer)
             && plan.diverges.is_none()
             && admits_all_clients(plan)
     });
@@ -33,7 +33,7 @@ pub(super) fn plan(seed: u64) -> Plan {
     (plan.may_lose_state, plan.keeps_decisions) = (true, true);
     plan.machines.iter_mut().for_each(|machine| machine.member.lone_start_us = LONE_START_US);
     relays::add_health_checks(&mut plan, random, &[100_000, 200_000]);
-    if seed % 3 == 0 {
+    if has_writer {
         plan.edit_pool(0, |pool| pool.balance = Balance::SingleWriter { failback: false });
     }
     if plan.has_writers() {

@@ -20,7 +20,9 @@ impl Disk {
     }
 
     pub fn interrupt(&mut self) {
-        if let Some((_, write)) = self.writing.take().filter(|(end_ns, _)| end_ns / US % 2 == 0) {
+        if let Some((_, write)) =
+            self.writing.take().filter(|(end_ns, _)| (end_ns / US).is_multiple_of(2))
+        {
             self.store(&write);
         }
     }

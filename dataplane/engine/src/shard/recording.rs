@@ -39,11 +39,9 @@ impl Shard {
             return;
         }
 
-        if self.config.pools[usize::from(index)].is_stateful() {
-            for id in 0..self.slots.all().len() as u32 {
-                if self.withholds_output(id) {
-                    self.enqueue(id);
-                }
+        for id in 0..self.slots.all().len() as u32 {
+            if self.slots.pool_of(id) == Some(index.into()) && self.awaits_record(id) {
+                self.enqueue(id);
             }
         }
         self.pools[usize::from(index)].is_unrecorded = false;
@@ -51,18 +49,21 @@ impl Shard {
         self.send_all(egress, self.config.max_packets_per_step);
     }
 
+    /// Returns whether a connection is a client that [`Self::confirm_record`] will schedule.
+    #[inline]
+    pub(super) fn awaits_record(&self, id: u32) -> bool {
+        let Some(relay) = self.slots.relay(id) else { return false };
+        relay.pool().and_then(|pool| self.pools.get(pool)).is_some_and(|pool| pool.is_unrecorded)
+            && !relay.is_attached(Side::Backend)
+            && self.slots.tcb(id).is_some_and(|tcb| tcb.state != State::Closed)
+    }
+
     /// Returns whether a connection is a client whose responses may come from only one backend, although the other is
     /// not recorded as stale yet.
     #[inline]
     pub(super) fn withholds_output(&self, id: u32) -> bool {
-        let Some(relay) = self.slots.relay(id) else { return false };
-        let is_unrecorded = |pool: &usize| self.pools.get(*pool).is_some_and(|it| it.is_unrecorded);
-
-        relay.pool().filter(is_unrecorded).is_some_and(|pool| {
-            self.config.pools[pool].is_stateful()
-                && !relay.is_attached(Side::Backend)
-                && self.slots.tcb(id).is_some_and(|tcb| tcb.state != State::Closed)
-        })
+        self.awaits_record(id)
+            && self.slots.pool_of(id).is_some_and(|pool| self.config.pools[pool].is_stateful())
     }
 
     pub(super) fn save_unrecorded(&self, out: &mut Writer<'_>) {

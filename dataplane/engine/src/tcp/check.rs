@@ -35,8 +35,7 @@ pub(crate) fn connection(
     ensure(!tcb.has(TcbFlags::FIN_SENT) || tcb.unsent() == 0, "data after the local FIN")?;
     tcb.sent.check(&shared.sent, tcb.snd_una, tcb.snd_nxt)?;
     ensure(tcb.sent.iter(&shared.sent).all(|sent| is_valid_entry(sent, tcb)), "sent segment")?;
-    check_receive(tcb, &shared.buffers)?;
-    check_pending_work(tcb)
+    check_receive(tcb, &shared.buffers)
 }
 
 /// Checks the `AHEAD` state: the peer has acknowledged data beyond SND.NXT, and nothing is in flight.
@@ -121,7 +120,7 @@ fn check_receive(tcb: &Tcb, buffers: &Buffers) -> Result<(), &'static str> {
 }
 
 /// Checks that a connection with pending work is in the run queue or has a timer armed.
-fn check_pending_work(tcb: &Tcb) -> Result<(), &'static str> {
+pub(crate) fn pending_work(tcb: &Tcb) -> Result<(), &'static str> {
     if tcb.has(TcbFlags::QUEUED) || tcb.state == State::Closed {
         return Ok(());
     }

@@ -137,7 +137,7 @@ impl World {
     /// Lets the operator choose a backend for a held pool, unless the plan relies on the return of the other nodes.
     pub(in crate::world) fn note_held_pool(&mut self, index: usize, pool: &str) -> CheckResult {
         self.coverage.count("decisions", "a pool was held");
-        if self.plan.keeps_decisions && self.plan.seed % 4 != 0 {
+        if self.plan.keeps_decisions && !self.plan.seed.is_multiple_of(4) {
             return Ok(());
         }
 

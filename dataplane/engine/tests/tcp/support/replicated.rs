@@ -17,6 +17,7 @@ pub struct Replicated {
     /// The most work that the primary has done in one step.
     pub max_work: u64,
     steps: u64,
+    shares_limits: bool,
 }
 
 impl Replicated {
@@ -29,6 +30,7 @@ impl Replicated {
             now: Instant::ZERO,
             max_work: 0,
             steps: 0,
+            shares_limits: false,
         }
     }
 
@@ -45,9 +47,18 @@ impl Replicated {
         self.steps += 1;
         if self.steps.is_multiple_of(3) {
             *backup = copy_of(backup, &self.config);
+            if self.shares_limits {
+                backup.share_limits();
+            }
             assert_eq!(primary.full_digest(), backup.full_digest());
         }
         self.send(false, sent);
+    }
+
+    /// Makes the shards behave as in a node. No pool may need the ledger.
+    pub fn share_limits(&mut self) {
+        self.shares_limits = true;
+        self.shards.iter_mut().for_each(Shard::share_limits);
     }
 
     pub fn reload(&mut self, config: SettingsBuilder) {

@@ -106,7 +106,7 @@ fn both_backends_receive_the_data_and_the_client_receives_one_copy() {
 #[test]
 fn response_of_only_one_backend_waits_until_the_others_mark_is_recorded() {
     let mut scenario = run(BOTH, "x", [serves("abc", Stay), serves("abc", Stay)]);
-    scenario.net.input(|shard, _, _| shard.share_limits());
+    scenario.net.share_limits();
     scenario.send(0, "", Reset);
     scenario.send(1, "def", Fin);
     scenario.assert_stale(0, Some(ActiveLost));
