@@ -50,6 +50,17 @@ pub(super) fn divide(plan: &mut Plan, random: &mut Random) {
     }
 }
 
+/// Gives each main worker a shard of every group, from which it records the writers. `holdfast check` requires that.
+pub(super) fn limit_workers(plan: &mut Plan) {
+    if !plan.machines[0].shard.pools.iter().any(|pool| pool.needs_record()) {
+        return;
+    }
+    for machine in plan.machines.iter_mut().filter(|machine| machine.member.groups > 1) {
+        let shards = machine.layout().shards_of(0).len() as u16;
+        machine.workers = machine.workers.min(shards.max(1));
+    }
+}
+
 fn shorten(plan: &mut Plan) {
     plan.faults.retain(|timed| !matches!(timed.fault, Fault::Vanish { .. }));
     for host in &mut plan.hosts {
