@@ -68,7 +68,7 @@ pub struct Announcement {
     pub decisions: u64,
     /// The ID of its client CAs and revocation lists, or 0 if it has none.
     pub client_trust: u64,
-    /// The record is on the sender's disk, which no longer says that only the sender can have a current one.
+    /// The record is on the sender's disk, and is not marked there as the only current copy.
     pub is_stored: bool,
     /// The sender is the primary, and its record is current.
     pub is_author: bool,

@@ -337,7 +337,7 @@ impl Certificates {
         }
         state.share_trust();
 
-        // A service that cannot use the cluster's revocation lists admits nobody.
+        // A service that cannot use the cluster's revocation lists refuses all clients.
         let services = state.effective().0.into_iter().map(|(name, (_, service))| (name, service));
         self.acceptor.install(
             services.filter(|(name, service)| !state.is_outdated(name, service)).collect(),

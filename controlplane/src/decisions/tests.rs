@@ -173,7 +173,7 @@ fn operators_choice_outranks_the_record_of_the_absent_node() {
 }
 
 #[test]
-fn only_a_register_tells_one_node_that_it_has_missed_nothing_in_a_power_cut() {
+fn lone_node_serves_after_a_power_cut_only_with_a_register() {
     for (mut site, expected) in both_kinds().into_iter().zip([None, Some("s1")]) {
         site.kill(A);
         site.kill(B);

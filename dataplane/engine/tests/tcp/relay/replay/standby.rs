@@ -1,5 +1,7 @@
 //! Tests of pools with a hot standby. The first script is the active backend, and the second one is the standby.
 
+mod recording;
+
 use engine::settings::{PoolMode, Replay, SettingsBuilder, StandbySettings};
 use engine::shard::ReplayCause::{self, *};
 use engine::shard::{BackendChange, ConnectionId, End, Protection, Staleness};
@@ -101,20 +103,6 @@ fn both_backends_receive_the_data_and_the_client_receives_one_copy() {
     assert_eq!(scenario.causes().1, [None, None]);
     assert_eq!(scenario.relay().standby_counts(0).protected, 0);
     scenario.finish();
-}
-
-#[test]
-fn response_of_only_one_backend_waits_until_the_others_mark_is_recorded() {
-    let mut scenario = run(BOTH, "x", [serves("abc", Stay), serves("abc", Stay)]);
-    scenario.net.share_limits();
-    scenario.send(0, "", Reset);
-    scenario.send(1, "def", Fin);
-    scenario.assert_stale(0, Some(ActiveLost));
-    assert!(scenario.received() == "abc" && !scenario.client.fin_received);
-
-    scenario.net.input(|shard, now, out| shard.confirm_record(now, 0, out));
-    scenario.run_ms(100);
-    assert!(scenario.received() == "abcdef" && scenario.client.fin_received);
 }
 
 #[test]
