@@ -170,8 +170,8 @@ Examples:
   holdfast backends drain postgres/pg1
   holdfast backends weight postgres/pg1 5
 
-A command sent to any node applies to all groups and survives restarts. Exits with 1 if it is rejected,
-is not stored or does not reach a group, and with 3 if no node responds on the socket.")]
+A command sent to any node applies to all groups and survives restarts. Exits with 1 if it is
+rejected, is not stored or does not reach a group, and with 3 if no node responds on the socket.")]
 pub struct BackendsArgs {
     /// Action to perform
     #[arg(value_enum, default_value_t = BackendsAction::List)]
