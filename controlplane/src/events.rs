@@ -175,6 +175,10 @@ pub enum Event {
     /// This node cannot know which backend of a pool has the current data, so the pool serves no client. Action: Start
     /// the node that served last, or choose the backend with `holdfast backends enable`.
     PoolHeld { pool: String },
+    /// This node may have missed a change of the client CAs or revocation lists, so the services that require client
+    /// certificates refuse all clients. Action: Start the node that served last, or update this node's files and run
+    /// `holdfast reload --force`.
+    ClientsHeld,
     /// No node holds the previous connections, so their clients are reset. Action: Find out why all nodes stopped.
     FreshStart { epoch: Epoch },
     /// This node was out of sync, and serves with the forwarded connections that it knew. Action: Repair the previous
@@ -370,6 +374,9 @@ table! {
         "pool {pool} is held, because another node may have changed its writer or marked a backend as stale; start the \
          node that served last, or run `holdfast backends enable {pool}/BACKEND` for the backend with the current data; \
          once you have done that for one pool, the others need it too";
+    ClientsHeld => "clients_held", Error,
+        "all client certificates are refused, because another node may have newer client CAs or revocation lists; start \
+         the node that served last, or update this node's files and run `holdfast reload --force`";
     Duplicate { peer, other } => "duplicate", Error,
         "two processes are running as node {peer}, with the incarnations {} and {other}; turn off the cloned machine or \
          the second process", peer.incarnation;

@@ -11,7 +11,7 @@ use crate::fitness::clients::Sample;
 use crate::fitness::{Faults, Fitness};
 use crate::identity::NodeId;
 use crate::message::codec::{Reader, Writer};
-use crate::register::{MAX_IN_SYNC, View};
+use crate::register::{Decided, MAX_IN_SYNC, View};
 
 const VERSION: u8 = 1;
 const FILE: u8 = 2;
@@ -56,7 +56,7 @@ pub struct Fields {
     pub proposal: Option<ProposedView>,
     pub availability: Availability,
     /// See [`View::decided`].
-    pub decided: Option<Stamp>,
+    pub decided: Decided,
     /// `None` if the sender runs release 0.7.0, which keeps no record of decisions.
     pub documents: Option<Announcement>,
 }
@@ -68,6 +68,8 @@ pub struct Announcement {
     pub decisions: u64,
     /// The ID of its client CAs and revocation lists, or 0 if it has none.
     pub client_trust: u64,
+    /// See [`Decided::client_trust_us`].
+    pub client_trust_us: u64,
     /// The record is on the sender's disk, and is not marked there as the only current copy.
     pub is_stored: bool,
     /// The sender is the primary, and its record is current.
@@ -123,7 +125,7 @@ pub struct ProposedView {
     epoch: Epoch,
     /// The primary, followed by the in-sync set.
     nodes: [Option<NodeId>; 1 + MAX_IN_SYNC],
-    decided: Option<Stamp>,
+    decided: Decided,
 }
 
 impl From<&View> for ProposedView {
@@ -248,15 +250,15 @@ impl Fields {
         if let Some(ProposedView { epoch, nodes, decided }) = self.proposal {
             let mut out = Writer(Default::default());
             nodes.into_iter().for_each(|node| out.node(node));
-            let decided = decided.map(stamp_bytes);
+            let decided = decided.if_any().map(decided_bytes);
             field(PROPOSAL, &[&epoch.0.to_le_bytes(), &out.0, decided.as_slice().as_flattened()]);
         }
 
-        if let Some(stamp) = self.decided {
-            field(DECIDED, &[&stamp_bytes(stamp)]);
+        if let Some(decided) = self.decided.if_any() {
+            field(DECIDED, &[&decided_bytes(decided)]);
         }
         if let Some(own) = self.documents {
-            let ids = [own.decisions, own.client_trust].map(u64::to_le_bytes);
+            let ids = [own.decisions, own.client_trust, own.client_trust_us].map(u64::to_le_bytes);
             field(DOCUMENTS, &[ids.as_flattened(), &[own.is_stored, own.is_author].map(u8::from)]);
         }
     }
@@ -320,12 +322,13 @@ impl Fields {
             }
             RELAYS => self.relays = true,
             PROPOSAL => self.proposal = Some(read_proposal(value)?),
-            DECIDED => self.decided = Some(read_stamp(&mut Reader(value))?),
+            DECIDED => self.decided = read_decided(&mut Reader(value))?,
             DOCUMENTS => {
                 let mut reader = Reader(value);
                 self.documents = Some(Announcement {
                     decisions: reader.u64()?,
                     client_trust: reader.u64()?,
+                    client_trust_us: reader.u64()?,
                     is_stored: reader.u8()? != 0,
                     is_author: reader.u8()? != 0,
                 });
@@ -368,13 +371,15 @@ fn read_proposal(value: &[u8]) -> Option<ProposedView> {
     for node in &mut nodes {
         *node = reader.node()?;
     }
-    Some(ProposedView { epoch, nodes, decided: read_stamp(&mut reader) })
+    Some(ProposedView { epoch, nodes, decided: read_decided(&mut reader).unwrap_or_default() })
 }
 
-fn stamp_bytes(stamp: Stamp) -> [u8; 16] {
-    (u128::from(stamp.author) << 64 | u128::from(stamp.version)).to_le_bytes()
+fn decided_bytes(Decided { writers, writers_digest, client_trust_us }: Decided) -> [u8; 32] {
+    let words = [writers.version, writers.author, writers_digest, client_trust_us];
+    std::array::from_fn(|index| words[index / 8].to_le_bytes()[index % 8])
 }
 
-fn read_stamp(reader: &mut Reader<'_>) -> Option<Stamp> {
-    Some(Stamp { version: reader.u64()?, author: reader.u64()? })
+fn read_decided(reader: &mut Reader<'_>) -> Option<Decided> {
+    let writers = Stamp { version: reader.u64()?, author: reader.u64()? };
+    Some(Decided { writers, writers_digest: reader.u64()?, client_trust_us: reader.u64()? })
 }

@@ -9,13 +9,12 @@ use contract::{
 };
 
 use crate::config::{ConfigError, MemberConfig};
-use crate::decisions::{Keeper, Progress, Stored, Write};
+use crate::decisions::{ClientTrust, Keeper, Progress, Stored, TrustKeeper, Write};
 use crate::events::Event;
 use crate::fields::Sessions;
 use crate::fitness::PathResults;
 use crate::fitness::clients::{Listings, Sample};
 use crate::identity::{Identity, NodeName};
-use crate::manifest::Manifest;
 use crate::member::{Member, Tolerance};
 use crate::message::MessageError;
 use crate::node_state::NodeState;
@@ -33,8 +32,7 @@ pub struct Node<R = PairRegister> {
     pub(crate) members: Box<[Member<R>]>,
     keepers: Box<[Keeper]>,
     rollout: Rollout,
-    /// A peer's client CAs and revocation lists, until the caller takes them.
-    received_trust: Option<Vec<u8>>,
+    trust: TrustKeeper,
 }
 
 impl Node<PairRegister> {
@@ -74,14 +72,19 @@ impl<R: Register> Node<R> {
         let members: Box<[_]> =
             (config.group..).zip(registers).map(member).collect::<Result<_, _>>()?;
         let keepers = members.iter().map(|_| Keeper::default()).collect();
-        let mut node =
-            Node { members, keepers, rollout: Rollout::new(history, now_us), received_trust: None };
+        let mut node = Node {
+            members,
+            keepers,
+            rollout: Rollout::new(history, now_us),
+            trust: TrustKeeper::default(),
+        };
         node.rollout.step(now_us, &mut node.members);
         Ok(node)
     }
 
     /// Supplies each group's stored decisions before the first poll. `unix_us` is `now_us` as the time since 1970.
     pub fn restore_decisions(&mut self, now_us: u64, unix_us: u64, stored: &[Stored]) {
+        self.trust = TrustKeeper::new(unix_us);
         for (keeper, stored) in self.keepers.iter_mut().zip(stored) {
             *keeper = Keeper::new(stored.clone(), unix_us.wrapping_sub(now_us));
         }
@@ -121,10 +124,8 @@ impl<R: Register> Node<R> {
         if self.members[group].decide(now_us, report) {
             self.rollout.adopt(now_us, group, &mut self.members);
             self.rollout.step(now_us, &mut self.members);
-            self.keepers[group].step(now_us, &mut self.members[group]);
-            if group == 0 && self.received_trust.is_none() {
-                self.received_trust = self.members[0].peers_mut().poll_client_trust(now_us);
-            }
+            self.keepers[group].step(now_us, &self.trust, &mut self.members[group]);
+            self.trust.step(now_us, &self.keepers, &mut self.members);
             self.members[group].publish(now_us, emit);
         }
         self.directive(group)
@@ -167,7 +168,8 @@ impl<R: Register> Node<R> {
         self.rollout.describe(now_us, &first.standing(), &member.standing(), &mut status);
 
         status.held_pools = self.keepers[group].held_pools().to_vec();
-        if status.is_protected() && !self.shares_client_trust(now_us) {
+        status.holds_clients = self.trust.is_holding();
+        if status.is_protected() && !first.peers().share_client_trust(now_us) {
             status.takeover_obstacle =
                 Some("the client CAs and revocation lists have not reached all nodes yet".into());
         }
@@ -401,21 +403,32 @@ impl<R: Register> Node<R> {
     }
 
     /// Offers this node's TLS client CAs and revocation lists to its peers.
-    pub fn set_client_trust(&mut self, now_us: u64, document: Manifest) {
-        let peers = self.members[0].wake();
-        peers.documents.set_client_trust(document);
-        peers.expedite_heartbeat(now_us);
+    pub fn set_client_trust(&mut self, now_us: u64, own: ClientTrust) {
+        self.trust.set(now_us, own, &mut self.members[0]);
+    }
+
+    /// Returns whether the services that require client certificates must fail all handshakes.
+    #[inline]
+    #[must_use]
+    pub fn refuses_clients(&self) -> bool {
+        self.trust.refuses_clients()
+    }
+
+    /// Returns the time that an edit of the client CAs needs in order to end that, if the node is serving.
+    #[must_use]
+    pub fn required_client_trust_us(&self) -> Option<u64> {
+        self.trust.is_holding().then(|| self.trust.required_us())
     }
 
     /// Returns a peer's document for [`Self::set_client_trust`], once per version that differs from this node's.
     pub fn take_client_trust(&mut self) -> Option<Vec<u8>> {
-        self.received_trust.take()
+        self.trust.received.take()
     }
 
-    /// Returns whether every reachable peer has this node's client CAs and revocation lists.
+    /// Returns whether every other node has this node's client CAs and revocation lists, or can know that it lacks them.
     #[must_use]
     pub fn shares_client_trust(&self, now_us: u64) -> bool {
-        self.members[0].peers().share_client_trust(now_us)
+        self.trust.is_settled(now_us, &self.members[0])
     }
 
     /// Sends a command to the group's primary. [`Self::take_command_outcome`] returns the outcome within a second.

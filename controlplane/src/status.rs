@@ -88,6 +88,9 @@ pub struct MemberStatus {
     /// The pools that serve no client, because this primary cannot know which of their backends has the current data.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub held_pools: Vec<String>,
+    /// Whether this primary refuses all client certificates, because it may have missed a revocation.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub holds_clients: bool,
     /// The other nodes, in configuration order.
     pub peers: Vec<PeerStatus>,
     /// The IDs of this node's shared keys, starting with the key used for encryption.

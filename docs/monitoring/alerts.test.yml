@@ -294,6 +294,17 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: left, kind: crl, name: CN=x}
             exp_annotations: {summary: "The revocation list of CN=x on node left expires within a day, or has expired."}
+  - name: client certificates are refused
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_tls_clients_held{instance="left"}', values: '0x5 1x5'}
+    alert_rule_test:
+      - {alertname: HoldfastClientsHeld, eval_time: 6m, exp_alerts: []}
+      - alertname: HoldfastClientsHeld
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: left}
+            exp_annotations: {summary: "Node left refuses all client certificates, because it may have missed a revocation."}
   - name: a pool is held
     interval: 1m
     input_series:

@@ -185,3 +185,9 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The revocation list of {{ $labels.name }} on node {{ $labels.instance }} expires within a day, or has expired."
+      - alert: HoldfastClientsHeld
+        expr: holdfast_tls_clients_held == 1
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "Node {{ $labels.instance }} refuses all client certificates, because it may have missed a revocation."

@@ -238,7 +238,7 @@ fn heartbeat(action: &Action, now_us: u64) -> Heartbeat {
             ..Fields::default()
         },
         view: View {
-            decided: None,
+            decided: Default::default(),
             epoch: Epoch(epoch),
             primary: (action.view & 0x80 == 0).then_some(nodes[usize::from(action.view >> 4 & 3)]),
             in_sync: (0..4).filter_map(member).collect(),

@@ -8,6 +8,7 @@ use controlplane::decisions::Write;
 use controlplane::{Action, AnyRegister, CommandId, Event, Node};
 use crossbeam::channel::{Receiver, Sender, bounded};
 use engine::{addr::Addr, wire::ethernet::Mac};
+use handshake::Acceptor;
 use worker::ControlPlane;
 
 use crate::HostPlane;
@@ -33,6 +34,9 @@ pub struct Control {
     outcomes: [Option<Sender<bool>>; MAX_GROUPS],
     writes: Sender<Write>,
     client_trust: Sender<Vec<u8>>,
+    acceptor: Arc<Acceptor>,
+    /// A copy of the acceptor's flag. The handshake threads read that, so it is written only if it changes.
+    refuses_clients: bool,
 }
 
 /// An operator command that was forwarded by another node.
@@ -59,7 +63,11 @@ pub struct Channels {
 }
 
 impl Control {
-    pub fn new(node: Node<AnyRegister>, host: Option<HostPlane>) -> (Self, Channels) {
+    pub fn new(
+        node: Node<AnyRegister>,
+        host: Option<HostPlane>,
+        acceptor: Arc<Acceptor>,
+    ) -> (Self, Channels) {
         let (events, their_events) = bounded(EVENTS * node.groups());
         let (their_requests, requests) = bounded(REQUESTS);
         let (commands, their_commands) = bounded(REQUESTS);
@@ -78,6 +86,8 @@ impl Control {
             outcomes,
             writes,
             client_trust,
+            acceptor,
+            refuses_clients: false,
         };
         let channels = Channels {
             events: their_events,
@@ -126,6 +136,10 @@ impl Control {
             && let Some(action) = self.node.take_action()
         {
             let _ended = self.actions.try_send(action);
+        }
+        if self.refuses_clients != self.node.refuses_clients() {
+            self.refuses_clients = !self.refuses_clients;
+            self.acceptor.refuse_clients(self.refuses_clients);
         }
         if !self.writes.is_full()
             && let Some(write) = self.node.take_write(group)

@@ -237,6 +237,26 @@ impl Certificates {
         Ok(())
     }
 
+    /// Ends the refusal of a node that may have missed an edit. The edit that it needs is from `required_us`.
+    pub fn declare_trust_current(&self, required_us: u64) {
+        let mut state = self.lock();
+        state.trust.declare_current(required_us.max(now_unix_us()));
+        self.install(&mut state);
+    }
+
+    /// Returns whether any service requires client certificates, and whether all of those use the shared ones.
+    pub fn trust_usage(&self) -> (bool, bool) {
+        let state = self.lock();
+        let TlsServices(mut services) = state.effective();
+        services.retain(|name, (_, own)| {
+            state.active.contains_key(name) && own.client_trust().is_some()
+        });
+
+        let is_applied =
+            services.iter().all(|(name, (_, service))| !state.is_outdated(name, service));
+        (!services.is_empty(), is_applied)
+    }
+
     pub fn read_trust<T>(&self, read: impl FnOnce(&SharedTrust) -> T) -> T {
         read(&self.lock().trust)
     }
@@ -318,7 +338,7 @@ impl Certificates {
                      node's files"
                 ),
                 false => format!(
-                    "service {name}: cannot use another node's client CAs, so all handshakes fail here; see the log"
+                    "service {name}: cannot use another node's client CAs, so all client certificates are refused here; see the log"
                 ),
             });
         }
@@ -337,11 +357,8 @@ impl Certificates {
         }
         state.share_trust();
 
-        // A service that cannot use the cluster's revocation lists refuses all clients.
         let services = state.effective().0.into_iter().map(|(name, (_, service))| (name, service));
-        self.acceptor.install(
-            services.filter(|(name, service)| !state.is_outdated(name, service)).collect(),
-        );
+        self.acceptor.install(services.collect());
         let _already_signaled = self.changed.0.try_send(());
     }
 

@@ -103,6 +103,19 @@ impl SharedTrust {
         }
     }
 
+    /// Returns the time of the last edit, in µs since 1970.
+    pub fn edited_us(&self) -> u64 {
+        self.contents.services.values().map(|entry| entry.at_us).max().unwrap_or(0)
+    }
+
+    /// Declares that the entries are the newest ones, as if all had been edited at `at_us`.
+    pub fn declare_current(&mut self, at_us: u64) {
+        for entry in self.contents.services.values_mut() {
+            entry.at_us = entry.at_us.max(at_us);
+        }
+        self.changes += 1;
+    }
+
     /// Keeps the entries of a peer's document that are newer than this node's.
     pub fn merge(&mut self, document: &[u8]) -> serde_json::Result<()> {
         for (service, entry) in serde_json::from_slice::<BTreeMap<_, _>>(document)? {

@@ -7,7 +7,7 @@ use std::{
 };
 
 use admin::Unavailable;
-use controlplane::Manifest;
+use controlplane::{Manifest, decisions::ClientTrust};
 use crossbeam::channel::{Receiver, select};
 use tracing::warn;
 
@@ -27,7 +27,7 @@ pub fn start(
 ) -> std::io::Result<()> {
     let run = move || {
         let certificates = &configs.certificates;
-        let mut has_failed = false;
+        let (mut has_failed, mut offered) = (false, None);
         loop {
             select! {
                 recv(documents) -> document => match document.map(|it| certificates.merge_trust(&it)) {
@@ -39,7 +39,7 @@ pub fn start(
                 default(if has_failed { RETRY_INTERVAL } else { Duration::MAX }) => {}
             }
 
-            let result = store_and_offer(certificates, &node);
+            let result = store_and_offer(certificates, &node, &mut offered);
             if let (Err(error), false) = (&result, has_failed) {
                 warn!("{error:#}");
             }
@@ -49,12 +49,21 @@ pub fn start(
     thread::Builder::new().name("client-trust".into()).spawn(run).map(drop)
 }
 
-fn store_and_offer(certificates: &Certificates, node: &Sources) -> anyhow::Result<()> {
+/// `offered` is the [usage](Certificates::trust_usage) that the control plane has.
+fn store_and_offer(
+    certificates: &Certificates,
+    node: &Sources,
+    offered: &mut Option<(bool, bool)>,
+) -> anyhow::Result<()> {
     let stored = certificates.stored_changes.load(Ordering::Relaxed);
-    let changed = certificates.read_trust(|trust| {
-        (trust.changes != stored).then(|| (trust.changes, trust.path().to_owned(), trust.to_json()))
-    });
-    let Some((changes, path, json)) = changed else { return Ok(()) };
+    let changes = certificates.read_trust(|trust| trust.changes);
+    let usage = certificates.trust_usage();
+    if changes == 0 || (changes, Some(usage)) == (stored, *offered) {
+        return Ok(());
+    }
+
+    let (path, edited_us, json) = certificates
+        .read_trust(|trust| (trust.path().to_owned(), trust.edited_us(), trust.to_json()));
     let (contents, document) = json?;
 
     // The peers get the lists even if this node's disk fails.
@@ -64,8 +73,10 @@ fn store_and_offer(certificates: &Certificates, node: &Sources) -> anyhow::Resul
         "cannot share the client CAs and revocation lists: they exceed {} MiB; use shorter lists",
         Manifest::MAX_DOCUMENT_BYTES >> 20
     );
-    let document = Manifest::new(document);
-    node.control(move |control, now_us| control.node.set_client_trust(now_us, document))?;
+    let (is_used, is_applied) = usage;
+    let own = ClientTrust { document: Manifest::new(document), edited_us, is_used, is_applied };
+    node.control(move |control, now_us| control.node.set_client_trust(now_us, own))?;
+    *offered = Some(usage);
 
     written.map_err(|error| {
         anyhow::anyhow!(
@@ -77,7 +88,13 @@ fn store_and_offer(certificates: &Certificates, node: &Sources) -> anyhow::Resul
     Ok(())
 }
 
-/// Waits until this node has stored its client CAs, and all reachable peers have them. Returns what is missing otherwise.
+/// Lets a node that refuses all client certificates use its own lists. Returns whether it was refusing them.
+pub fn end_hold(certificates: &Certificates, node: &Sources) -> Result<bool, Unavailable> {
+    let required_us = node.control(|control, _| control.node.required_client_trust_us())?;
+    Ok(required_us.inspect(|at_us| certificates.declare_trust_current(*at_us)).is_some())
+}
+
+/// Waits until this node has stored its client CAs, and no other node can use older ones. Returns what is missing otherwise.
 pub fn await_sharing(
     certificates: &Certificates,
     node: &Sources,
@@ -88,7 +105,7 @@ pub fn await_sharing(
         let problem = if certificates.stored_changes.load(Ordering::Relaxed) != changes {
             "this node has not stored them; see its log"
         } else if !node.control(|control, now_us| control.node.shares_client_trust(now_us))? {
-            "a peer does not have them yet; wait until `holdfast status --check` succeeds"
+            "a peer lacks them, and may not know that; wait until `holdfast status --check` succeeds"
         } else {
             return Ok(None);
         };

@@ -481,7 +481,8 @@ fn build_dataplane(
 
     let members = build_members(config, core, clock)?;
     let (plane, tunnels) = core.host.take().map(|host| (host.plane, host.tunnels)).unzip();
-    let (control, channels) = Control::new(members, plane);
+    let (control, channels) =
+        Control::new(members, plane, Arc::clone(&core.configs.certificates.acceptor));
     let shares = worker_shares(config, eal, ports, tunnels)?;
     let mut built = runner::build(&config.node.cores, worker_config, shares, control)?;
 

@@ -4,8 +4,6 @@ use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::time::Duration;
 
-use serde_json::Value;
-
 use crate::relay::relay;
 use crate::reload::reload;
 use harness::{Lab, VIP, wait_for};
@@ -117,38 +115,57 @@ fn operator_ends_a_hold_for_good() {
     assert_eq!(site.shares(WRITER_PORT), Some([4, 0]));
 }
 
-#[test]
-fn node_that_was_down_gets_the_revocation_list_and_keeps_it() {
-    let data = concat!(env!("CARGO_MANIFEST_DIR"), "/dataplane/handshake/testdata");
-    let lab = Lab::up_with(&["--tls"]).with_slow_detection();
+const TLS_DATA: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/dataplane/handshake/testdata");
+
+/// Returns which of a valid and a revoked client get a response.
+fn admitted(lab: &Lab) -> [bool; 2] {
+    ["client", "client-revoked"].map(|name| {
+        let target = format!("OPENSSL:{VIP}:8443,verify=0,cert={TLS_DATA}/{name}.pem");
+        lab.succeeds(&format!(
+            "(echo hello; sleep 0.5) | timeout 5 socat - {target} | grep -q hello"
+        ))
+    })
+}
+
+/// Revokes a certificate on node a while b is down, and then starts only b.
+fn start_node_that_has_missed_a_revocation() -> Lab {
     let service = format!(
         "[[cluster.service]]\nname = 'mutual'\nkind = 'echo'\nport = 8443\n\
-         tls_cert_file = '{data}/ecdsa.pem'\ntls_client_ca_file = '{data}/ca.pem'\n"
+         tls_cert_file = '{TLS_DATA}/ecdsa.pem'\ntls_client_ca_file = '{TLS_DATA}/ca.pem'\n"
     );
-    let lab = lab.set("LAB_EXTRA", service);
+    let lab = Lab::up_with(&["--tls"]).with_slow_detection().set("LAB_EXTRA", service);
+    let lab = lab.set("LAB_LONE_START_MS", "5000");
     lab.run(&["start"]);
-    let has_list = |node: &str| {
-        let status: Value =
-            serde_json::from_str(&lab.holdfast("status", node, &["--json"])).unwrap();
-        let entries = status["details"]["tls"]["client_trust"].as_array().unwrap();
-        entries.iter().any(|entry| entry["kind"] == "crl")
-    };
-    assert!(!has_list("b"));
+    wait_for("both clients to be admitted", 20, || admitted(&lab) == [true, true]);
 
     lab.run(&["kill", "b"]);
     let file = std::fs::read_to_string(lab.file("a.toml")).unwrap();
-    let with_list = format!("tls_crl_file = '{data}/crl.pem'\ntls_client_ca_file");
+    let with_list = format!("tls_crl_file = '{TLS_DATA}/crl.pem'\ntls_client_ca_file");
     std::fs::write(lab.file("a.toml"), file.replace("tls_client_ca_file", &with_list)).unwrap();
     assert_eq!(reload(&lab, "a").0, Some(0));
 
+    lab.run(&["kill", "a"]);
     lab.run(&["start", "b"]);
-    wait_for("the list to reach node b", 10, || {
-        has_list("b")
-            && lab.file("state/b/client-trust.json").exists()
-            && lab.try_holdfast("status", "b", &["--check"]).status.success()
-    });
+    wait_for("the refusal", 30, || lab.log("b").contains("all client certificates are refused"));
+    assert_eq!(admitted(&lab), [false, false]);
+    lab
+}
 
-    lab.run(&["stop"]);
-    lab.run_with(&[("LAB_NO_WAIT", "1")], &["start", "b"]);
-    assert!(has_list("b"));
+#[test]
+fn node_that_has_missed_a_revocation_admits_no_client_until_it_has_the_list() {
+    let lab = start_node_that_has_missed_a_revocation();
+    let with_list = format!("/^tls_client_ca_file/a tls_crl_file = '{TLS_DATA}/crl.pem'");
+    lab.run_with(&[("LAB_EDIT", &with_list)], &["start", "a"]);
+    wait_for("the list to reach node b", 20, || admitted(&lab) == [true, false]);
+    assert_eq!(lab.primary(), "b");
+}
+
+#[test]
+fn operator_confirms_the_lists_of_the_last_node() {
+    let lab = start_node_that_has_missed_a_revocation();
+    assert_eq!(reload(&lab, "b").0, Some(0));
+    assert_eq!(admitted(&lab), [false, false]);
+
+    assert!(lab.holdfast("reload", "b", &["--force"]).contains("now apply to all nodes"));
+    assert_eq!(admitted(&lab), [true, true]);
 }

@@ -7,12 +7,13 @@
 //! A record is therefore current if any of these holds:
 //!
 //! - The node has followed an author's log since it copied that author's record.
-//! - It covers the stamp in a binding register.
+//! - It covers the stamp in a binding register, or has the same writers.
 //! - The register has no stamp, and the node has compared its record with those of all peers.
 //! - The node of a pair was the last to serve, and its peer has been absent since.
 //! - Neither the node nor a binding register has ever had a record.
 //! - An operator has chosen a backend.
 
+mod client_trust;
 mod disk;
 #[cfg(test)]
 mod tests;
@@ -26,7 +27,10 @@ use crate::events::Event;
 use crate::manifest::Manifest;
 use crate::member::{Member, Standing};
 use crate::node_state::NodeState;
+use crate::peers::documents::id_of;
 use crate::register::{Register, RegisterKind, View};
+pub use client_trust::ClientTrust;
+pub(crate) use client_trust::TrustKeeper;
 use disk::Disk;
 pub use disk::{Stored, Write};
 
@@ -55,6 +59,8 @@ pub(crate) struct Keeper {
     copies: [Option<(u64, Record)>; MAX_PEERS],
     is_current: bool,
     is_author: bool,
+    /// The record is current only by an operator's choice, which says nothing about the client CAs.
+    is_chosen: bool,
     /// A primary that keeps no record has served, and this node has not inherited its shards.
     has_missed_decisions: bool,
     /// The latest stamp that was settled.
@@ -66,6 +72,7 @@ pub(crate) struct Keeper {
     report_at_us: Option<u64>,
     /// Whether the peers, the disk and the workers have been given the record.
     is_published: bool,
+    writers_digest: u64,
     orders: Arc<Orders>,
     has_new_orders: bool,
     /// The difference between the time since 1970 and the node's clock.
@@ -122,6 +129,11 @@ impl<R: Register> Member<R> {
     }
 }
 
+fn digest_of(writers: &Writers) -> u64 {
+    let text = serde_json::to_vec(writers).expect("writers always serialize to JSON");
+    id_of(blake3::hash(&text).as_bytes())
+}
+
 impl Keeper {
     pub fn new(stored: Stored, unix_offset_us: u64) -> Keeper {
         Keeper { stored, unix_offset_us, ..Keeper::default() }
@@ -150,6 +162,15 @@ impl Keeper {
         self.disk.note_written(now_us, write);
     }
 
+    /// Returns whether no node can have served since this one last followed a primary or compared its record.
+    pub fn has_missed_nothing(&self) -> bool {
+        self.is_current && !self.is_chosen
+    }
+
+    pub fn unix_us(&self, now_us: u64) -> u64 {
+        now_us.wrapping_add(self.unix_offset_us)
+    }
+
     pub fn held_pools(&self) -> &[String] {
         &self.held_pools
     }
@@ -165,7 +186,7 @@ impl Keeper {
     }
 
     /// Runs between the member's decisions and its messages.
-    pub fn step<R: Register>(&mut self, now_us: u64, member: &mut Member<R>) {
+    pub fn step<R: Register>(&mut self, now_us: u64, trust: &TrustKeeper, member: &mut Member<R>) {
         let mut has_changed = self.fetch(now_us, member);
         let situation = member.situation(now_us);
         let observation = self.observation.take();
@@ -188,8 +209,9 @@ impl Keeper {
         }
 
         let is_alone = situation.standing.peers.reachable(now_us).next().is_none();
-        let is_sole = (self.stored.is_sole
-            || self.is_author && self.stored.record.stamp.version > 0)
+        let has_decisions = self.stored.record.stamp.version > 0 || trust.is_used();
+        let knows_all = self.is_author && !(self.is_chosen && trust.refuses_clients());
+        let is_sole = (self.stored.is_sole || has_decisions && knows_all)
             && situation.standing.register == RegisterKind::Pair
             && is_alone;
         if has_changed || is_sole != self.stored.is_sole {
@@ -235,7 +257,7 @@ impl Keeper {
         let is_author =
             |peer: &_| peers.announcement(situation.now_us, *peer).is_some_and(|it| it.is_author);
         let rank = |record: &&Record| {
-            (situation.view.decided.is_some_and(|stamp| record.covers(stamp)), record.stamp)
+            (situation.view.decided.stamp().is_some_and(|stamp| record.covers(stamp)), record.stamp)
         };
 
         let best = match situation.primary().filter(is_author) {
@@ -268,12 +290,19 @@ impl Keeper {
                     .is_some_and(|it| it.stamp == self.stored.record.stamp)
         });
 
+        let has_choice = observation.is_some_and(|observed| observed.writers.is_some());
+        let was_current = self.is_current;
         self.is_current = match state {
-            NodeState::Primary => self.is_current || self.can_know(situation, observation),
+            NodeState::Primary => {
+                was_current || has_choice || self.can_know(situation, observation)
+            }
             NodeState::Joining if primary.is_some() => has_copy || keeps_none,
             NodeState::Joining | NodeState::Backup => self.is_current || has_copy,
             _ => false,
         };
+        let misses_peer = situation.standing.peers.indices().any(|peer| announced(peer).is_none());
+        self.is_chosen =
+            self.is_current && misses_peer && (self.is_chosen || has_choice && !was_current);
         self.is_author = self.is_current && state == NodeState::Primary;
         self.has_missed_decisions = !self.is_current && (self.has_missed_decisions || keeps_none);
 
@@ -296,10 +325,6 @@ impl Keeper {
     /// Returns whether a primary that has not followed an author has a current record.
     fn can_know(&self, situation: &Situation<'_>, observation: Option<&Observation>) -> bool {
         let (peers, record) = (situation.standing.peers, &self.stored.record);
-        if observation.is_some_and(|observed| observed.writers.is_some()) {
-            return true;
-        }
-
         let is_compared = |peer: PeerIndex| match peers.announcement(situation.now_us, peer) {
             Some(announced) => announced.is_stored && self.record_of(situation, peer).is_some(),
             None => peers.reachable(situation.now_us).any(|(other, _)| other == peer),
@@ -315,9 +340,12 @@ impl Keeper {
         let is_first = situation.has_binding_register()
             && record.stamp.version == 0
             && observation.is_some_and(|observed| !observed.held.is_empty());
-        match situation.view.decided {
+        let decided = situation.view.decided;
+        match decided.stamp() {
             Some(stamp) => {
-                record.covers(stamp) && (situation.has_binding_register() || has_compared_all)
+                let is_same = decided.writers_digest == digest_of(&record.writers);
+                (record.covers(stamp) || is_same)
+                    && (situation.has_binding_register() || has_compared_all)
             }
             None => has_compared_all || self.stored.is_sole || is_first,
         }
@@ -339,8 +367,9 @@ impl Keeper {
     fn advance(&mut self, situation: &Situation<'_>, step: u64) {
         let record = &mut self.stored.record;
         let author = situation.standing.peers.identity().incarnation.0;
-        record.stamp = Stamp { version: record.stamp.version.saturating_add(step), author };
-        record.base = situation.view.decided;
+        let version = record.stamp.version.max(situation.view.decided.writers.version);
+        record.stamp = Stamp { version: version.saturating_add(step), author };
+        record.base = situation.view.decided.stamp();
     }
 
     /// Updates what the peers, the register and the workers get.
@@ -351,6 +380,7 @@ impl Keeper {
         if is_new {
             let text = serde_json::to_string(record).expect("a record always serializes to JSON");
             member.peers_mut().documents.set_decisions(Manifest::new(text));
+            self.writers_digest = digest_of(&record.writers);
         }
 
         let situation = member.situation(now_us);
@@ -361,13 +391,13 @@ impl Keeper {
         // If every node has the record, none can start with an earlier one.
         let is_everywhere = peers.indices().all(|peer| situation.has_stored(peer));
         if is_stored
-            && (!needs_stamp || is_everywhere || situation.view.decided == Some(record.stamp))
+            && (!needs_stamp || is_everywhere || situation.view.decided.writers == record.stamp)
         {
             self.settled = Some(record.stamp);
         }
 
         let documents = &mut member.peers_mut().documents;
-        documents.stamp = (is_stored && needs_stamp).then_some(record.stamp);
+        documents.stamp = (is_stored && needs_stamp).then_some((record.stamp, self.writers_digest));
         documents.announcement.is_stored = self.disk.is_done(now_us) && !self.stored.is_sole;
         documents.announcement.is_author = self.is_author;
         if (documents.announcement, documents.stamp) != before {

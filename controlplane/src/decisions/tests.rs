@@ -183,6 +183,105 @@ fn lone_node_serves_after_a_power_cut_only_with_a_register() {
 }
 
 #[test]
+fn node_that_has_missed_only_a_takeover_serves_alone_with_a_register() {
+    let mut site = Site::new(RegisterType::External);
+    site.kill(A);
+    site.run_ms(500);
+    assert_eq!(site.writer(B), Some("s1"));
+
+    site.kill(B);
+    site.start_alone(A);
+    assert_eq!(site.writer(A), Some("s1"));
+}
+
+impl Site {
+    /// Gives a node the revocation list that was edited at this time.
+    fn load_list(&mut self, side: usize, edited_us: u64) {
+        let document = Manifest::new(edited_us.to_string());
+        let own = ClientTrust { document, edited_us, is_used: true, is_applied: true };
+        let now_us = self.world.now_us;
+        self.world.member_mut(side).set_client_trust(now_us, own);
+        self.run_ms(20);
+    }
+
+    /// Revokes a certificate on A while B is down, and then stops A. Returns the time of that edit.
+    fn revoke_without_b(&mut self) -> u64 {
+        [A, B].into_iter().for_each(|side| self.load_list(side, 1));
+        self.kill(B);
+        self.run_ms(500);
+
+        let edited_us = self.world.now_us;
+        self.load_list(A, edited_us);
+        assert!(self.world.member(A).shares_client_trust(self.world.now_us));
+        self.kill(A);
+        edited_us
+    }
+
+    fn refuses_clients(&self, side: usize) -> bool {
+        let refuses = self.world.member(side).refuses_clients();
+        assert_eq!(refuses, self.world.status(side).holds_clients);
+        refuses
+    }
+}
+
+#[test]
+fn node_that_has_missed_a_revocation_refuses_clients_until_it_has_the_list() {
+    for mut site in both_kinds() {
+        let edited_us = site.revoke_without_b();
+        site.start_alone(B);
+        site.load_list(B, 1);
+        assert!(site.refuses_clients(B));
+
+        site.start(A);
+        site.load_list(A, edited_us);
+        site.run_ms(100);
+        assert!(site.refuses_clients(B), "the list has not been applied yet");
+        site.load_list(B, edited_us);
+        assert!(!site.refuses_clients(B));
+    }
+}
+
+#[test]
+fn node_that_made_the_last_revocation_admits_clients_alone() {
+    for mut site in both_kinds() {
+        let edited_us = site.revoke_without_b();
+        site.start_alone(A);
+        site.load_list(A, edited_us);
+        assert!(!site.refuses_clients(A));
+    }
+}
+
+#[test]
+fn only_a_new_list_ends_the_refusal_and_choosing_a_backend_does_not() {
+    for mut site in both_kinds() {
+        site.revoke_without_b();
+        site.start_alone(B);
+        site.load_list(B, 1);
+        site.observe(B, "s1");
+        site.run_ms(2_000);
+        assert!(site.refuses_clients(B) && !site.disks[B].is_sole);
+        assert!(site.world.happened(B, |event| matches!(event, Event::ClientsHeld)));
+
+        site.load_list(B, site.world.now_us);
+        assert!(!site.refuses_clients(B));
+    }
+}
+
+#[test]
+fn edit_on_the_backup_does_not_interrupt_the_primary_but_binds_a_takeover() {
+    for mut site in both_kinds() {
+        [A, B].into_iter().for_each(|side| site.load_list(side, 1));
+        site.load_list(B, 2);
+        assert!(!site.refuses_clients(A));
+
+        site.load_list(A, 3);
+        site.kill(A);
+        site.run_ms(500);
+        assert!(site.refuses_clients(B));
+    }
+}
+
+#[test]
 fn backup_takes_over_with_a_current_record() {
     for mut site in both_kinds() {
         site.kill(A);

@@ -72,7 +72,7 @@ impl<R: Register> Proposer<R> {
     pub fn propose(&mut self, now_us: u64, peers: &Peers, others: Partners, intent: Intent) {
         let mut next = self.register.view().next(peers.identity().id(), &others.ids());
         if self.register.view().primary == Some(peers.identity().id()) {
-            next.decided = peers.documents.stamp.or(next.decided);
+            next.decided = peers.documents.update(next.decided);
         }
         if let Intent::Switchover(successor) = intent {
             next.primary = Some(successor.id);

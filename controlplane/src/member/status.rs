@@ -70,6 +70,7 @@ impl<R: Register> Member<R> {
             pair_in_sync,
             takeover_obstacle: facts.takeover_obstacle().filter(|_| pair_in_sync || standby),
             held_pools: Vec::new(),
+            holds_clients: false,
             peers: self
                 .peers
                 .indices()

@@ -1,6 +1,7 @@
 //! Whether this node may still act in its role, and whether another node may still hold the connections.
 
 use crate::events::EventQueue;
+use crate::register::RegisterKind;
 
 use super::health::Health;
 use super::holders::Holders;
@@ -137,9 +138,9 @@ impl Facts<'_> {
         let yields = self.health.yields_to_spare(self)
             || isolation.is_conclusive(self)
             || isolation.has_failed() && !lease.is_suspended && !lease.stops_writers;
-        let stamp = self.peers.documents.stamp;
-        let has_new_stamp =
-            stamp.is_some() && stamp != self.view.decided && self.quorum.has_majority;
-        is_settled && !yields && (has_new_stamp || lease.is_renewal_due(self))
+        let has_decisions = self.register == RegisterKind::Binding
+            && self.quorum.has_majority
+            && self.peers.documents.update(self.view.decided) != self.view.decided;
+        is_settled && !yields && (has_decisions || lease.is_renewal_due(self))
     }
 }

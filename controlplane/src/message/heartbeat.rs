@@ -274,5 +274,5 @@ fn read_view(reader: &mut Reader<'_>) -> Option<View> {
     for _ in 0..count {
         in_sync.try_push(reader.node()??).ok()?;
     }
-    Some(View { epoch, primary, in_sync, decided: None })
+    Some(View { epoch, primary, in_sync, decided: Default::default() })
 }

@@ -72,7 +72,7 @@ prop_compose! {
             config_digest: digests.0,
             content_digest: digests.1,
             view: View {
-                decided: None,
+                decided: Default::default(),
                 epoch: Epoch(numbers.4),
                 primary,
                 in_sync: in_sync.into_iter().collect(),

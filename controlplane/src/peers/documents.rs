@@ -11,12 +11,13 @@ use crate::events::Difference;
 use crate::fields::Announcement;
 use crate::manifest::Manifest;
 use crate::message::ManifestKind;
+use crate::register::Decided;
 
 #[derive(Debug, Default)]
 pub struct Documents {
     pub announcement: Announcement,
-    /// The stamp that this node's next view should have, if it is the author of the record.
-    pub stamp: Option<Stamp>,
+    /// The stamp and the digest of the writers for this node's next view, if it is the author of the record.
+    pub stamp: Option<(Stamp, u64)>,
     pub decisions: Document,
     pub client_trust: Document,
 }
@@ -29,17 +30,26 @@ pub struct Document {
     ids: [u64; MAX_PEERS],
 }
 
-fn id_of(digest: &[u8; 32]) -> u64 {
+pub(crate) fn id_of(digest: &[u8; 32]) -> u64 {
     u64::from_le_bytes(std::array::from_fn(|index| digest[index]))
 }
 
 impl Documents {
+    /// Returns what a primary should propose instead of `decided`.
+    pub fn update(&self, decided: Decided) -> Decided {
+        let (writers, writers_digest) =
+            self.stamp.unwrap_or((decided.writers, decided.writers_digest));
+        let client_trust_us = decided.client_trust_us.max(self.announcement.client_trust_us);
+        Decided { writers, writers_digest, client_trust_us }
+    }
+
     pub fn set_decisions(&mut self, text: Manifest) {
         self.announcement.decisions = id_of(text.digest());
         self.decisions.own = Some(text);
     }
 
-    pub fn set_client_trust(&mut self, text: Manifest) {
+    pub fn set_client_trust(&mut self, text: Manifest, edited_us: u64) {
+        self.announcement.client_trust_us = edited_us;
         self.announcement.client_trust = id_of(text.digest());
         self.client_trust.own = Some(text);
     }

@@ -21,7 +21,7 @@ pub use fenced::{FenceChannels, FencePriority, FenceRequest, FencedRegister};
 pub use pair::PairRegister;
 pub use quorum::{Change, QuorumChannels, QuorumRegister};
 pub use usage::{Holder, Usage};
-pub use view::{MAX_IN_SYNC, View, ViewError};
+pub use view::{Decided, MAX_IN_SYNC, View, ViewError};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Proposal {

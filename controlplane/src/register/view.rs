@@ -24,8 +24,33 @@ pub struct View {
     pub primary: Option<NodeId>,
     /// The nodes that hold the state, the primary included. The proposer comes first; every format keeps the order.
     pub in_sync: ArrayVec<NodeId, MAX_IN_SYNC>,
-    /// The oldest version of the [decisions](crate::decisions) on which a node may act.
-    pub decided: Option<Stamp>,
+    pub decided: Decided,
+}
+
+/// The oldest [decisions](crate::decisions) on which a node may act. The default requires none.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Decided {
+    #[serde(flatten)]
+    pub writers: Stamp,
+    /// A digest of those writers, which a takeover does not change.
+    #[serde(default)]
+    pub writers_digest: u64,
+    /// The time of the last edit to the client CAs and revocation lists, in µs since 1970.
+    #[serde(default)]
+    pub client_trust_us: u64,
+}
+
+impl Decided {
+    /// Returns the stamp of the writers, if any have been recorded.
+    #[must_use]
+    pub fn stamp(&self) -> Option<Stamp> {
+        (self.writers != Stamp::default()).then_some(self.writers)
+    }
+
+    /// Returns `None` for the default, which no format includes.
+    pub(crate) fn if_any(self) -> Option<Decided> {
+        (self != Decided::default()).then_some(self)
+    }
 }
 
 /// Ignores `decided`, which release 0.7.0 drops from the views that it passes on.
@@ -55,7 +80,7 @@ struct StoredView {
     primary: Option<StoredNode>,
     in_sync: Vec<StoredNode>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    decided: Option<Stamp>,
+    decided: Option<Decided>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -96,7 +121,7 @@ impl View {
             epoch: self.epoch.0,
             primary: self.primary.map(StoredNode::from_id),
             in_sync: self.in_sync.iter().copied().map(StoredNode::from_id).collect(),
-            decided: self.decided,
+            decided: self.decided.if_any(),
         };
         serde_json::to_string(&stored).expect("a view always serializes to JSON")
     }
@@ -120,7 +145,12 @@ impl View {
         for node in stored.in_sync {
             in_sync.try_push(node.parse()?).map_err(|_| ViewError::Invalid)?;
         }
-        Ok(View { epoch: Epoch(stored.epoch), primary, in_sync, decided: stored.decided })
+        Ok(View {
+            epoch: Epoch(stored.epoch),
+            primary,
+            in_sync,
+            decided: stored.decided.unwrap_or_default(),
+        })
     }
 }
 
@@ -147,7 +177,8 @@ mod tests {
             incarnation: Incarnation(run),
         };
         let view = View::default().next(node("left", u64::MAX), &[node("right", 1)]);
-        let decided = Some(Stamp { version: 7, author: u64::MAX });
+        let writers = Stamp { version: 7, author: u64::MAX };
+        let decided = Decided { writers, writers_digest: u64::MAX, client_trust_us: 9 };
         for view in [View::default(), View { decided, ..view }] {
             let parsed = View::from_json(view.to_json().as_bytes()).unwrap();
             assert_eq!((parsed.decided, parsed), (view.decided, view));

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::iter;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use arc_swap::ArcSwap;
 use engine::tls::{Secret, TicketKey};
@@ -23,12 +24,13 @@ pub struct Acceptor {
     /// Newest first.
     pub(crate) generations: ArcSwap<Vec<Arc<Generation>>>,
     pub(crate) ticket_keys: ArcSwap<TicketKeys>,
+    pub(crate) refuses_clients: AtomicBool,
 }
 
 impl Acceptor {
     #[must_use]
     pub fn new(environment: Environment) -> Acceptor {
-        Acceptor { environment, generations: ArcSwap::default(), ticket_keys: ArcSwap::default() }
+        Acceptor { environment, ..Acceptor::default() }
     }
 
     /// Replaces the services. The previous three generations remain for handshakes in flight, and for connections of
@@ -39,6 +41,11 @@ impl Acceptor {
             let older = generations.iter().filter(|old| !is_equivalent(old, &new));
             iter::once(&new).chain(older).take(MAX_GENERATIONS).cloned().collect::<Vec<_>>()
         });
+    }
+
+    /// Sets whether the services that require client certificates fail all handshakes, including resumptions.
+    pub fn refuse_clients(&self, refuses: bool) {
+        self.refuses_clients.store(refuses, Ordering::Release);
     }
 
     /// Returns a new secret for a ticket key, or `None` if the random number generator fails.

@@ -2,6 +2,7 @@
 
 use std::mem;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use engine::tls::{HandshakeRequest, HandshakeResult, Outcome, TlsFailure, record_len};
 use rustls::{Error, ServerConfig, ServerConnection};
@@ -44,7 +45,11 @@ impl Handshaker {
     /// worker cannot perform fails with [`TlsFailure::Interrupted`] and has no output.
     pub fn step(&mut self, request: &HandshakeRequest) -> HandshakeResult {
         let generations = self.acceptor.generations.load();
-        let mut services = generations.iter().filter_map(|services| services.get(&request.service));
+        let refuses_clients = self.acceptor.refuses_clients.load(Ordering::Acquire);
+        let services = generations.iter().filter_map(|services| services.get(&request.service));
+        // An older generation may have required no certificate.
+        let mut services =
+            services.take_while(|it| !refuses_clients || it.client_trust().is_none());
         services.find_map(|service| self.try_step(service, request)).unwrap_or_else(|| {
             request.result(request.processed, Vec::new(), Outcome::Failed(TlsFailure::Interrupted))
         })

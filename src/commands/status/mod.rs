@@ -65,6 +65,9 @@ fn check(member: MemberStatus) -> Option<String> {
     if let Some(pool) = member.held_pools.first() {
         return Some(Event::PoolHeld { pool: pool.clone() }.to_string());
     }
+    if member.holds_clients {
+        return Some(Event::ClientsHeld.to_string());
+    }
     if member.is_protected() {
         let Outcome::Blocked(reason) = member.outcome else { return None };
         return Some(format!("this node's file is not in effect: {reason}"));

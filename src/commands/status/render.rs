@@ -55,6 +55,9 @@ impl Overview {
         for pool in &member.held_pools {
             self.line("", format!("NO SERVICE: {}", Event::PoolHeld { pool: pool.clone() }));
         }
+        if member.holds_clients {
+            self.line("", format!("NO SERVICE: {}", Event::ClientsHeld));
+        }
         if let Some(obstacle) = &member.takeover_obstacle {
             self.line("", format!("A TAKEOVER COULD FAIL: {obstacle}"));
         }

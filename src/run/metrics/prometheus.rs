@@ -153,7 +153,7 @@ pub fn text(status: &Status, latency: &LatencyReport) -> String {
     ports(status, &mut metrics);
     services(status, &mut metrics);
     pools(status, &mut metrics);
-    status.tls.iter().for_each(|it| tls(it, &mut metrics));
+    status.tls.iter().for_each(|it| tls(it, status.member.holds_clients, &mut metrics));
     let link = &status.link;
     let help = "Packets held in the gate until the log is confirmed.";
     metrics.gauge("gate_packets", help, &[], link.gate_waiting as f64);
@@ -475,7 +475,10 @@ fn standby_protection(pool: &str, standby: &StandbyStatus, metrics: &mut Metrics
     }
 }
 
-fn tls(tls: &TlsStatus, metrics: &mut Metrics) {
+fn tls(tls: &TlsStatus, holds_clients: bool, metrics: &mut Metrics) {
+    let help = "Whether this primary refuses all client certificates, because it may have missed a revocation.";
+    metrics.gauge("tls_clients_held", help, &[], number(holds_clients));
+
     for (name, help, value) in [
         ("handshakes", "Completed TLS handshakes, including resumed ones.", tls.handshakes),
         ("resumed", "TLS handshakes that resumed a session from a ticket.", tls.resumed),

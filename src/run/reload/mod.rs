@@ -226,6 +226,15 @@ impl ConfigStore {
         self.renew_remaining_tls(running, &newest.file, report.as_ref(), parts);
         if !parts.renewed.is_empty() {
             info!(services = parts.renewed.join(","), "TLS files renewed");
+        }
+        let ends_hold =
+            force && parts.failed.is_empty() && client_trust::end_hold(&self.certificates, node)?;
+        if ends_hold {
+            parts
+                .applied
+                .push("this node's client CAs and revocation lists now apply to all nodes".into());
+        }
+        if ends_hold || !parts.renewed.is_empty() {
             parts.failed.extend(client_trust::await_sharing(&self.certificates, node)?);
         }
 

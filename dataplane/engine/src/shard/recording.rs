@@ -39,6 +39,7 @@ impl Shard {
             return;
         }
 
+        self.shared.work.charge(self.slots.all().len() as u64 * crate::work::ENTRY);
         for id in 0..self.slots.all().len() as u32 {
             if self.slots.pool_of(id) == Some(index.into()) && self.awaits_record(id) {
                 self.enqueue(id);
