@@ -414,7 +414,13 @@ impl<R: Register> Node<R> {
         self.trust.refuses_clients()
     }
 
-    /// Returns the time that an edit of the client CAs needs in order to end that, if the node is serving.
+    /// Returns whether this node is a primary that has missed no edit of the client CAs.
+    #[must_use]
+    pub fn may_confirm_client_trust(&self) -> bool {
+        self.trust.may_confirm()
+    }
+
+    /// Returns the version that the client CAs need, if this node is serving and refuses clients.
     #[must_use]
     pub fn required_client_trust_us(&self) -> Option<u64> {
         self.trust.is_holding().then(|| self.trust.required_us())

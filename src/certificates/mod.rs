@@ -7,7 +7,7 @@
 mod shared_trust;
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     path::Path,
     sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::AtomicU64},
     time::SystemTime,
@@ -156,6 +156,8 @@ struct State {
     trust: SharedTrust,
     /// The installed services whose client CAs come from another node, each with the service that it replaces.
     replaced: BTreeMap<String, (Service, Service)>,
+    /// The services whose own client CAs have changed, but are older than the shared ones.
+    rejected: BTreeSet<String>,
 }
 
 impl State {
@@ -177,7 +179,9 @@ impl State {
             let Some(trust) = own.client_trust().filter(|_| self.active.contains_key(name)) else {
                 continue;
             };
-            self.trust.note_own(name, trust, now_unix_us());
+            if !self.trust.note_own(name, trust, now_unix_us()) {
+                self.rejected.insert(name.clone());
+            }
             if self.trust.is_in_effect(name, trust) {
                 continue;
             }
@@ -237,11 +241,15 @@ impl Certificates {
         Ok(())
     }
 
-    /// Ends the refusal of a node that may have missed an edit. The edit that it needs is from `required_us`.
-    pub fn declare_trust_current(&self, required_us: u64) {
-        let mut state = self.lock();
-        state.trust.declare_current(required_us.max(now_unix_us()));
-        self.install(&mut state);
+    /// Declares that no node has client CAs that this one has missed. Their new version is at least `required_us`.
+    pub fn confirm_trust(&self, required_us: u64) {
+        self.lock().trust.confirm(required_us.max(now_unix_us()));
+        let _already_signaled = self.changed.0.try_send(());
+    }
+
+    /// Returns the services whose changed client CAs have had no effect since the last call.
+    pub fn take_rejected(&self) -> BTreeSet<String> {
+        std::mem::take(&mut self.lock().rejected)
     }
 
     /// Returns whether any service requires client certificates, and whether all of those use the shared ones.
@@ -334,8 +342,8 @@ impl Certificates {
         for (name, _) in installed.filter(|(name, (_, own))| state.is_outdated(name, own)) {
             status.client_problems.push(match state.replaced.contains_key(name) {
                 true => format!(
-                    "service {name}: another node's newer client CAs and revocation lists are in use; update this \
-                     node's files"
+                    "service {name}: newer client CAs or revocation lists than those in the files are in use; update \
+                     this node's files"
                 ),
                 false => format!(
                     "service {name}: cannot use another node's client CAs, so all client certificates are refused here; see the log"
@@ -460,6 +468,26 @@ mod tests {
         left.offer(with_clients(false)).unwrap();
         exchange([&left, &right]);
         assert_eq!(trusted(&right), WITH_LIST[..1]);
+    }
+
+    #[test]
+    fn edit_gets_a_version_only_from_a_node_that_confirms_it() {
+        let [left, right] =
+            [(); 2].map(|()| Certificates::new(with_clients(false), SharedTrust::default()));
+        let state =
+            |node: &Certificates| node.read_trust(|it| (it.version_us(), it.is_confirmed()));
+        left.confirm_trust(0);
+        exchange([&left, &right]);
+        let (first_us, _) = state(&left);
+        assert_eq!(state(&right), (first_us, true));
+
+        right.offer(with_clients(true)).unwrap();
+        exchange([&left, &right]);
+        assert_eq!([state(&left), state(&right)], [(first_us, false); 2]);
+
+        left.confirm_trust(0);
+        exchange([&left, &right]);
+        assert!(state(&right) > (first_us, true) && state(&right) == state(&left));
     }
 
     #[test]

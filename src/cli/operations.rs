@@ -163,7 +163,8 @@ pub struct ReloadArgs {
     /// List the changed keys and their effect on connections, without changing anything
     #[arg(long, conflicts_with_all = ["wait", "force"])]
     pub dry_run: bool,
-    /// Treat the file as the newest edit, and do not wait for nodes that are down
+    /// Treat the file as the newest edit, and do not wait for nodes that are down. A node that refuses all client
+    /// certificates then admits them by the revocation lists that it has
     #[arg(long)]
     pub force: bool,
     /// Print JSON

@@ -127,6 +127,13 @@ fn admitted(lab: &Lab) -> [bool; 2] {
     })
 }
 
+fn add_list(lab: &Lab, node: &str) {
+    let path = lab.file(&format!("{node}.toml"));
+    let with_list = format!("tls_crl_file = '{TLS_DATA}/crl.pem'\ntls_client_ca_file");
+    let text = std::fs::read_to_string(&path).unwrap().replace("tls_client_ca_file", &with_list);
+    std::fs::write(path, text).unwrap();
+}
+
 /// Revokes a certificate on node a while b is down, and then starts only b.
 fn start_node_that_has_missed_a_revocation() -> Lab {
     let service = format!(
@@ -139,9 +146,7 @@ fn start_node_that_has_missed_a_revocation() -> Lab {
     wait_for("both clients to be admitted", 20, || admitted(&lab) == [true, true]);
 
     lab.run(&["kill", "b"]);
-    let file = std::fs::read_to_string(lab.file("a.toml")).unwrap();
-    let with_list = format!("tls_crl_file = '{TLS_DATA}/crl.pem'\ntls_client_ca_file");
-    std::fs::write(lab.file("a.toml"), file.replace("tls_client_ca_file", &with_list)).unwrap();
+    add_list(&lab, "a");
     assert_eq!(reload(&lab, "a").0, Some(0));
 
     lab.run(&["kill", "a"]);
@@ -163,9 +168,11 @@ fn node_that_has_missed_a_revocation_admits_no_client_until_it_has_the_list() {
 #[test]
 fn operator_confirms_the_lists_of_the_last_node() {
     let lab = start_node_that_has_missed_a_revocation();
-    assert_eq!(reload(&lab, "b").0, Some(0));
+    add_list(&lab, "b");
+    let (code, text) = reload(&lab, "b");
+    assert!(code == Some(1) && text.contains("reload --force"), "{text}");
     assert_eq!(admitted(&lab), [false, false]);
 
-    assert!(lab.holdfast("reload", "b", &["--force"]).contains("now apply to all nodes"));
-    assert_eq!(admitted(&lab), [true, true]);
+    assert!(lab.holdfast("reload", "b", &["--force"]).contains("clients are admitted again"));
+    assert_eq!(admitted(&lab), [true, false]);
 }

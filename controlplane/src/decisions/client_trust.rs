@@ -1,7 +1,7 @@
 //! Decides whether a node may admit clients by its TLS client CAs and revocation lists.
 //!
-//! The latest edit on any node wins, so one time identifies them. A binding register has that time. Without one, a node
-//! must have missed nothing, or have an edit of its own from after the start of its absence.
+//! A primary that has missed no edit gives them a version, which is a time. A binding register has the latest version.
+//! Without one, a node must have missed nothing, or have a version from after the start of its absence.
 
 use super::{Keeper, REPORT_AFTER_US};
 use crate::events::Event;
@@ -14,8 +14,8 @@ use crate::register::{Register, RegisterKind};
 #[derive(Debug, Clone)]
 pub struct ClientTrust {
     pub document: Manifest,
-    /// The time of the last edit in the document, in µs since 1970.
-    pub edited_us: u64,
+    /// The latest version whose edits the document includes, in µs since 1970.
+    pub version_us: u64,
     /// Some service requires client certificates.
     pub is_used: bool,
     /// All such services have been built from the document.
@@ -26,11 +26,11 @@ pub struct ClientTrust {
 pub(crate) struct TrustKeeper {
     /// `None` until the node has passed any.
     own: Option<ClientTrust>,
-    /// The latest edit that a peer announced while this node was not serving.
+    /// The latest version that a peer announced while this node was not serving.
     announced_us: u64,
     /// Since when this node may have missed an edit of which no register knows, in µs since 1970.
     absent_since_us: Option<u64>,
-    /// The oldest edit by which this node may admit clients.
+    /// The oldest version by which this node may admit clients.
     required_us: u64,
     serves: bool,
     /// Since when this node has been serving, but refusing clients.
@@ -48,7 +48,7 @@ impl TrustKeeper {
 
     pub fn set<R: Register>(&mut self, now_us: u64, own: ClientTrust, first: &mut Member<R>) {
         let peers = first.wake();
-        peers.documents.set_client_trust(own.document.clone(), own.edited_us);
+        peers.documents.set_client_trust(own.document.clone(), own.version_us);
         peers.expedite_heartbeat(now_us);
         self.own = Some(own);
     }
@@ -65,12 +65,17 @@ impl TrustKeeper {
     #[inline]
     pub fn refuses_clients(&self) -> bool {
         match &self.own {
-            Some(own) => !own.is_applied || own.edited_us < self.required_us,
+            Some(own) => !own.is_applied || own.version_us < self.required_us,
             None => self.required_us > 0,
         }
     }
 
-    /// Returns whether that affects any client.
+    /// Returns whether this node may give its document a new version.
+    pub fn may_confirm(&self) -> bool {
+        self.serves && self.own.is_some() && !self.refuses_clients()
+    }
+
+    /// Returns whether the refusal affects any client.
     pub fn is_holding(&self) -> bool {
         self.serves && self.is_used() && self.refuses_clients()
     }
@@ -119,10 +124,10 @@ impl TrustKeeper {
         }
     }
 
-    /// Returns whether no node can start without this node's last edit, and admit clients.
+    /// Returns whether no node can start without this node's version, and admit clients.
     pub fn is_settled<R: Register>(&self, now_us: u64, first: &Member<R>) -> bool {
-        let (standing, edited_us) =
-            (first.standing(), self.own.as_ref().map_or(0, |own| own.edited_us));
+        let (standing, version_us) =
+            (first.standing(), self.own.as_ref().map_or(0, |own| own.version_us));
         let peers = standing.peers;
         let is_everywhere = peers.indices().all(|peer| peers.announcement(now_us, peer).is_some());
 
@@ -130,6 +135,6 @@ impl TrustKeeper {
             && (standing.register != RegisterKind::Binding
                 || standing.is_promoted
                 || is_everywhere
-                || first.view().decided.client_trust_us >= edited_us)
+                || first.view().decided.client_trust_us >= version_us)
     }
 }

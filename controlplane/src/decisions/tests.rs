@@ -195,26 +195,26 @@ fn node_that_has_missed_only_a_takeover_serves_alone_with_a_register() {
 }
 
 impl Site {
-    /// Gives a node the revocation list that was edited at this time.
-    fn load_list(&mut self, side: usize, edited_us: u64) {
-        let document = Manifest::new(edited_us.to_string());
-        let own = ClientTrust { document, edited_us, is_used: true, is_applied: true };
+    /// Gives a node the revocation list with this version.
+    fn load_list(&mut self, side: usize, version_us: u64) {
+        let document = Manifest::new(version_us.to_string());
+        let own = ClientTrust { document, version_us, is_used: true, is_applied: true };
         let now_us = self.world.now_us;
         self.world.member_mut(side).set_client_trust(now_us, own);
         self.run_ms(20);
     }
 
-    /// Revokes a certificate on A while B is down, and then stops A. Returns the time of that edit.
+    /// Revokes a certificate on A while B is down, and then stops A. Returns the new version.
     fn revoke_without_b(&mut self) -> u64 {
         [A, B].into_iter().for_each(|side| self.load_list(side, 1));
         self.kill(B);
         self.run_ms(500);
 
-        let edited_us = self.world.now_us;
-        self.load_list(A, edited_us);
+        let version_us = self.world.now_us;
+        self.load_list(A, version_us);
         assert!(self.world.member(A).shares_client_trust(self.world.now_us));
         self.kill(A);
-        edited_us
+        version_us
     }
 
     fn refuses_clients(&self, side: usize) -> bool {
@@ -227,16 +227,16 @@ impl Site {
 #[test]
 fn node_that_has_missed_a_revocation_refuses_clients_until_it_has_the_list() {
     for mut site in both_kinds() {
-        let edited_us = site.revoke_without_b();
+        let version_us = site.revoke_without_b();
         site.start_alone(B);
         site.load_list(B, 1);
         assert!(site.refuses_clients(B));
 
         site.start(A);
-        site.load_list(A, edited_us);
+        site.load_list(A, version_us);
         site.run_ms(100);
         assert!(site.refuses_clients(B), "the list has not been applied yet");
-        site.load_list(B, edited_us);
+        site.load_list(B, version_us);
         assert!(!site.refuses_clients(B));
     }
 }
@@ -244,15 +244,15 @@ fn node_that_has_missed_a_revocation_refuses_clients_until_it_has_the_list() {
 #[test]
 fn node_that_made_the_last_revocation_admits_clients_alone() {
     for mut site in both_kinds() {
-        let edited_us = site.revoke_without_b();
+        let version_us = site.revoke_without_b();
         site.start_alone(A);
-        site.load_list(A, edited_us);
+        site.load_list(A, version_us);
         assert!(!site.refuses_clients(A));
     }
 }
 
 #[test]
-fn only_a_new_list_ends_the_refusal_and_choosing_a_backend_does_not() {
+fn only_a_new_version_ends_the_refusal_and_choosing_a_backend_does_not() {
     for mut site in both_kinds() {
         site.revoke_without_b();
         site.start_alone(B);

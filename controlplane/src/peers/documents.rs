@@ -48,8 +48,8 @@ impl Documents {
         self.decisions.own = Some(text);
     }
 
-    pub fn set_client_trust(&mut self, text: Manifest, edited_us: u64) {
-        self.announcement.client_trust_us = edited_us;
+    pub fn set_client_trust(&mut self, text: Manifest, version_us: u64) {
+        self.announcement.client_trust_us = version_us;
         self.announcement.client_trust = id_of(text.digest());
         self.client_trust.own = Some(text);
     }

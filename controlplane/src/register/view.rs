@@ -35,7 +35,7 @@ pub struct Decided {
     /// A digest of those writers, which a takeover does not change.
     #[serde(default)]
     pub writers_digest: u64,
-    /// The time of the last edit to the client CAs and revocation lists, in µs since 1970.
+    /// The version of the client CAs and revocation lists, in µs since 1970.
     #[serde(default)]
     pub client_trust_us: u64,
 }

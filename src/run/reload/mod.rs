@@ -212,6 +212,10 @@ impl ConfigStore {
         parts: &mut ReloadParts,
     ) -> Result<Option<ReloadReport>, RequestError> {
         let mut newest = self.lock();
+        let trust_changes = self.certificates.read_trust(|trust| trust.changes);
+        // Only the files of this reload can make it fail.
+        self.certificates.take_rejected();
+
         let current = self.get(node.progress(0)?.0.current);
         let report = match self.reload_file(node, force, &current, &mut newest, parts) {
             Err(RequestError::Conflict(error)) => {
@@ -227,16 +231,7 @@ impl ConfigStore {
         if !parts.renewed.is_empty() {
             info!(services = parts.renewed.join(","), "TLS files renewed");
         }
-        let ends_hold =
-            force && parts.failed.is_empty() && client_trust::end_hold(&self.certificates, node)?;
-        if ends_hold {
-            parts
-                .applied
-                .push("this node's client CAs and revocation lists now apply to all nodes".into());
-        }
-        if ends_hold || !parts.renewed.is_empty() {
-            parts.failed.extend(client_trust::await_sharing(&self.certificates, node)?);
-        }
+        client_trust::finish_reload(&self.certificates, node, (trust_changes, force), parts)?;
 
         self.store_history(node)?;
         let has_changes = report.as_ref().is_some_and(|report| force || !report.changes.is_empty());

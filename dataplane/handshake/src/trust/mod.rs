@@ -133,6 +133,17 @@ impl ClientTrust {
         &self.der
     }
 
+    /// Returns the name of each list's issuer, and when the list was issued, in seconds since 1970.
+    pub fn lists_issued(&self) -> impl Iterator<Item = (&str, u64)> {
+        self.crls.iter().map(|(_, crl)| (&*crl.name, crl.this_update))
+    }
+
+    /// Returns the files of the CAs and lists, with repetitions.
+    pub fn files(&self) -> impl Iterator<Item = &Path> {
+        let lists = self.crls.iter().map(|(location, _)| location);
+        self.authorities.iter().map(|(location, _)| location).chain(lists).map(|it| &*it.file)
+    }
+
     /// Returns when the newest CA or list was issued, in seconds since 1970.
     #[must_use]
     pub fn issued_unix(&self) -> u64 {
