@@ -18,7 +18,7 @@ use crate::identity::{Identity, NodeName};
 use crate::member::{Member, Tolerance};
 use crate::message::MessageError;
 use crate::node_state::NodeState;
-use crate::peers::CommandId;
+use crate::peers::{CommandId, Peers};
 use crate::register::{PairRegister, Register, View};
 use crate::role_command::{Accepted, RoleCommand, RoleCommandError};
 use crate::rollout::{
@@ -124,11 +124,39 @@ impl<R: Register> Node<R> {
         if self.members[group].decide(now_us, report) {
             self.rollout.adopt(now_us, group, &mut self.members);
             self.rollout.step(now_us, &mut self.members);
-            self.keepers[group].step(now_us, &self.trust, &mut self.members[group]);
-            self.trust.step(now_us, &self.keepers, &mut self.members);
+            self.keep_decisions(now_us, group);
+            self.keep_client_trust(now_us);
             self.members[group].publish(now_us, emit);
         }
         self.directive(group)
+    }
+
+    fn keep_decisions(&mut self, now_us: u64, group: usize) {
+        let (keeper, member) = (&mut self.keepers[group], &mut self.members[group]);
+        let announced = |peers: &Peers| (peers.documents.announcement, peers.documents.stamp);
+        let before = announced(member.peers());
+
+        keeper.fetch(now_us, member.peers_mut());
+        if let Some(text) = keeper.decide(now_us, &self.trust, member) {
+            member.peers_mut().documents.set_decisions(text);
+        }
+        let claims = keeper.settle(now_us, member);
+        member.peers_mut().documents.set_claims(claims);
+
+        if announced(member.peers()) != before {
+            member.wake().expedite_heartbeat(now_us);
+        }
+        for pool in keeper.take_report(now_us) {
+            member.log(now_us, Event::PoolHeld { pool: pool.clone() });
+        }
+    }
+
+    fn keep_client_trust(&mut self, now_us: u64) {
+        self.trust.fetch(now_us, self.members[0].peers_mut());
+        self.trust.decide(now_us, &self.keepers, &self.members);
+        if self.trust.take_report(now_us) {
+            self.members[0].log(now_us, Event::ClientsHeld);
+        }
     }
 
     /// Returns the directive computed by the group's last poll.
@@ -404,7 +432,7 @@ impl<R: Register> Node<R> {
 
     /// Offers this node's TLS client CAs and revocation lists to its peers.
     pub fn set_client_trust(&mut self, now_us: u64, own: ClientTrust) {
-        self.trust.set(now_us, own, &mut self.members[0]);
+        self.trust.set(now_us, own, self.members[0].wake());
     }
 
     /// Returns whether the services that require client certificates must fail all handshakes.

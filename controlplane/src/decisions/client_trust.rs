@@ -4,10 +4,10 @@
 //! Without one, a node must have missed nothing, or have a version from after the start of its absence.
 
 use super::{Keeper, REPORT_AFTER_US};
-use crate::events::Event;
 use crate::manifest::Manifest;
 use crate::member::Member;
 use crate::node_state::NodeState;
+use crate::peers::Peers;
 use crate::register::{Register, RegisterKind};
 
 /// A node's client CAs and revocation lists.
@@ -46,8 +46,7 @@ impl TrustKeeper {
         TrustKeeper { absent_since_us: Some(started_us), ..TrustKeeper::default() }
     }
 
-    pub fn set<R: Register>(&mut self, now_us: u64, own: ClientTrust, first: &mut Member<R>) {
-        let peers = first.wake();
+    pub fn set(&mut self, now_us: u64, own: ClientTrust, peers: &mut Peers) {
         peers.documents.set_client_trust(own.document.clone(), own.version_us);
         peers.expedite_heartbeat(now_us);
         self.own = Some(own);
@@ -80,17 +79,16 @@ impl TrustKeeper {
         self.serves && self.is_used() && self.refuses_clients()
     }
 
-    pub fn step<R: Register>(
-        &mut self,
-        now_us: u64,
-        keepers: &[Keeper],
-        members: &mut [Member<R>],
-    ) {
-        self.serves = members.iter().any(|member| member.standing().state == NodeState::Primary);
-        let first = &mut members[0];
+    pub fn fetch(&mut self, now_us: u64, peers: &mut Peers) {
         if self.received.is_none() {
-            self.received = first.peers_mut().poll_client_trust(now_us);
+            self.received = peers.poll_client_trust(now_us);
         }
+    }
+
+    /// Updates the oldest version by which this node may admit clients.
+    pub fn decide<R: Register>(&mut self, now_us: u64, keepers: &[Keeper], members: &[Member<R>]) {
+        self.serves = members.iter().any(|member| member.standing().state == NodeState::Primary);
+        let first = &members[0];
 
         // A primary keeps admitting clients while it fetches an edit, whose reload has not returned yet.
         let standing = first.standing();
@@ -110,18 +108,17 @@ impl TrustKeeper {
         let absent_us = self.absent_since_us.filter(|_| !has_register).unwrap_or(0);
         self.required_us =
             first.view().decided.client_trust_us.max(self.announced_us).max(absent_us);
-
-        self.report(now_us, first);
     }
 
-    fn report<R: Register>(&mut self, now_us: u64, first: &mut Member<R>) {
+    /// Returns true once, when a refusal is due to be logged.
+    pub fn take_report(&mut self, now_us: u64) -> bool {
         if !self.is_holding() {
             (self.refusing_since_us, self.has_reported) = (None, false);
-        } else if now_us >= *self.refusing_since_us.get_or_insert(now_us) + REPORT_AFTER_US
-            && !std::mem::replace(&mut self.has_reported, true)
-        {
-            first.log(now_us, Event::ClientsHeld);
+            return false;
         }
+
+        let since_us = *self.refusing_since_us.get_or_insert(now_us);
+        now_us >= since_us + REPORT_AFTER_US && !std::mem::replace(&mut self.has_reported, true)
     }
 
     /// Returns whether no node can start without this node's version, and admit clients.

@@ -23,11 +23,11 @@ use std::sync::Arc;
 use contract::decisions::{Command, Observation, Orders, Record, Stamp, Writers};
 use contract::{MAX_PEERS, PeerIndex};
 
-use crate::events::Event;
 use crate::manifest::Manifest;
 use crate::member::{Member, Standing};
 use crate::node_state::NodeState;
-use crate::peers::documents::id_of;
+use crate::peers::Peers;
+use crate::peers::documents::{Claims, id_of};
 use crate::register::{Register, RegisterKind, View};
 pub use client_trust::ClientTrust;
 pub(crate) use client_trust::TrustKeeper;
@@ -185,13 +185,17 @@ impl Keeper {
         }
     }
 
-    /// Runs between the member's decisions and its messages.
-    pub fn step<R: Register>(&mut self, now_us: u64, trust: &TrustKeeper, member: &mut Member<R>) {
-        let mut has_changed = self.fetch(now_us, member);
+    /// Updates the record. Returns its text if the peers need it. [`Self::settle`] must follow.
+    pub fn decide<R: Register>(
+        &mut self,
+        now_us: u64,
+        trust: &TrustKeeper,
+        member: &Member<R>,
+    ) -> Option<Manifest> {
         let situation = member.situation(now_us);
         let observation = self.observation.take();
 
-        has_changed |= self.adopt(&situation);
+        let mut has_changed = self.adopt(&situation);
         has_changed |= self.review(&situation, observation.as_ref());
         let held_pools = match observation {
             _ if situation.standing.state != NodeState::Primary => Some(Vec::new()),
@@ -218,27 +222,36 @@ impl Keeper {
             self.stored.is_sole = is_sole;
             self.disk.note_change(now_us);
         }
+        if let Some(pools) = held_pools {
+            self.note_held(now_us, pools);
+        }
 
-        self.publish(now_us, has_changed, member);
-        self.report_held(now_us, held_pools, member);
+        self.is_published &= !has_changed;
+        if self.is_published {
+            return None;
+        }
+
+        let record = &self.stored.record;
+        self.writers_digest = digest_of(&record.writers);
+        let text = serde_json::to_string(record).expect("a record always serializes to JSON");
+        Some(Manifest::new(text))
     }
 
-    /// Takes the records that have arrived, and merges their commands. Returns whether that has changed any.
-    fn fetch<R: Register>(&mut self, now_us: u64, member: &mut Member<R>) -> bool {
-        let mut has_changed = false;
-        for peer in member.peers().indices() {
-            let Some((id, bytes)) = member.peers_mut().poll_decisions(now_us, peer) else {
-                continue;
-            };
+    /// Takes the records that have arrived, and merges their commands.
+    pub fn fetch(&mut self, now_us: u64, peers: &mut Peers) {
+        for peer in peers.indices() {
+            let Some((id, bytes)) = peers.poll_decisions(now_us, peer) else { continue };
             let Ok(record) = serde_json::from_slice::<Record>(&bytes) else { continue };
 
             let commands = &mut self.stored.record.commands;
             let before = commands.clone();
             commands.merge(&record.commands);
-            has_changed |= *commands != before;
+            if *commands != before {
+                self.disk.note_change(now_us);
+                self.is_published = false;
+            }
             self.copies[peer.as_usize()] = Some((id, record));
         }
-        has_changed
     }
 
     /// Returns the record that a peer announces, if it has arrived.
@@ -372,17 +385,9 @@ impl Keeper {
         record.base = situation.view.decided.stamp();
     }
 
-    /// Updates what the peers, the register and the workers get.
-    fn publish<R: Register>(&mut self, now_us: u64, has_changed: bool, member: &mut Member<R>) {
+    /// Updates the workers' orders, and returns what the peers and the register are told about the record.
+    pub fn settle<R: Register>(&mut self, now_us: u64, member: &Member<R>) -> Claims {
         let record = &self.stored.record;
-        let before = (member.peers().documents.announcement, member.peers().documents.stamp);
-        let is_new = has_changed || !std::mem::replace(&mut self.is_published, true);
-        if is_new {
-            let text = serde_json::to_string(record).expect("a record always serializes to JSON");
-            member.peers_mut().documents.set_decisions(Manifest::new(text));
-            self.writers_digest = digest_of(&record.writers);
-        }
-
         let situation = member.situation(now_us);
         let peers = situation.standing.peers;
         let is_stored = self.is_author && self.disk.is_done(now_us) && situation.is_shared();
@@ -396,39 +401,30 @@ impl Keeper {
             self.settled = Some(record.stamp);
         }
 
-        let documents = &mut member.peers_mut().documents;
-        documents.stamp = (is_stored && needs_stamp).then_some((record.stamp, self.writers_digest));
-        documents.announcement.is_stored = self.disk.is_done(now_us) && !self.stored.is_sole;
-        documents.announcement.is_author = self.is_author;
-        if (documents.announcement, documents.stamp) != before {
-            member.wake().expedite_heartbeat(now_us);
-        }
-
+        let is_new = !std::mem::replace(&mut self.is_published, true);
         let (is_current, is_settled) = (self.is_current, self.settled == Some(record.stamp));
         if is_new || (is_current, is_settled) != (self.orders.is_current, self.orders.is_settled) {
             self.orders = Arc::new(Orders { record: record.clone(), is_current, is_settled });
             self.has_new_orders = true;
         }
+
+        Claims {
+            stamp: (is_stored && needs_stamp).then_some((record.stamp, self.writers_digest)),
+            is_stored: self.disk.is_done(now_us) && !self.stored.is_sole,
+            is_author: self.is_author,
+        }
     }
 
-    /// `new` is `None` if the held pools have not been observed again.
-    fn report_held<R: Register>(
-        &mut self,
-        now_us: u64,
-        new: Option<Vec<String>>,
-        member: &mut Member<R>,
-    ) {
-        if let Some(pools) = new {
-            if pools.iter().any(|pool| !self.held_pools.contains(pool)) {
-                self.report_at_us = Some(now_us + REPORT_AFTER_US);
-            }
-            self.held_pools = pools;
+    fn note_held(&mut self, now_us: u64, pools: Vec<String>) {
+        if pools.iter().any(|pool| !self.held_pools.contains(pool)) {
+            self.report_at_us = Some(now_us + REPORT_AFTER_US);
         }
+        self.held_pools = pools;
+    }
 
-        if self.report_at_us.take_if(|at_us| now_us >= *at_us).is_some() {
-            for pool in &self.held_pools {
-                member.log(now_us, Event::PoolHeld { pool: pool.clone() });
-            }
-        }
+    /// Returns the held pools once, when they are due to be logged.
+    pub fn take_report(&mut self, now_us: u64) -> &[String] {
+        let is_due = self.report_at_us.take_if(|at_us| now_us >= *at_us).is_some();
+        if is_due { &self.held_pools } else { &[] }
     }
 }

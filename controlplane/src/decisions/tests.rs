@@ -2,6 +2,7 @@ use contract::Role;
 use contract::decisions::{PoolRecord, Weight, Writer};
 
 use super::*;
+use crate::events::Event;
 use crate::member::tests::world::{RegisterType, World};
 
 const A: usize = 0;

@@ -22,6 +22,13 @@ pub struct Documents {
     pub client_trust: Document,
 }
 
+/// What a node says about its record of decisions. See [`Documents`] and [`Announcement`] for the fields.
+pub struct Claims {
+    pub stamp: Option<(Stamp, u64)>,
+    pub is_stored: bool,
+    pub is_author: bool,
+}
+
 #[derive(Debug, Default)]
 pub struct Document {
     pub(super) own: Option<Manifest>,
@@ -46,6 +53,12 @@ impl Documents {
     pub fn set_decisions(&mut self, text: Manifest) {
         self.announcement.decisions = id_of(text.digest());
         self.decisions.own = Some(text);
+    }
+
+    pub fn set_claims(&mut self, claims: Claims) {
+        self.stamp = claims.stamp;
+        self.announcement.is_stored = claims.is_stored;
+        self.announcement.is_author = claims.is_author;
     }
 
     pub fn set_client_trust(&mut self, text: Manifest, version_us: u64) {
