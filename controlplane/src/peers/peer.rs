@@ -150,12 +150,19 @@ impl Peer {
             SenderKind::NewIncarnation { replaces: known.is_some() }
         };
 
+        // Only a heartbeat ends a silence. Otherwise the rules would take the one from before it for current.
+        let shows_life = matches!(message.body, Body::Heartbeat(_)) || !self.is_silent(now_us);
+
         // The same datagram is sent on every path, so each path has its own replay check.
         let state = self.path_mut(path);
         if message.seq <= state.seq {
             return Err(MessageError::Replayed);
         }
         let skipped = message.seq - std::mem::replace(&mut state.seq, message.seq);
+        if !shows_life {
+            return Ok(kind);
+        }
+
         let was_up = !state.detector.is_silent(now_us);
         state.detector.record_arrival(now_us);
         self.delays.record_arrival(now_us, path, message.seq);

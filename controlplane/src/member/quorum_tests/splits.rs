@@ -1,9 +1,12 @@
 //! Tests of primaries that cannot confirm their role, and of the last machine.
 
+use contract::decisions::Command;
+
 use super::outages::{formed, out_of_sync, pause};
 use super::*;
 use crate::fitness::Test;
 use crate::member::tests::world::RegisterType;
+use crate::message::{Body, Datagram, Message};
 
 /// The lease of a cluster with a single writer.
 const WRITERS_LEASE_MS: u64 = 25_000;
@@ -120,6 +123,43 @@ fn promoted_node_reloads_and_yields_to_lasting_announcements() {
     assert!(world.serves(A));
     see_announcements(&mut world, A, 1);
     assert!(has_yielded(&world, A));
+}
+
+#[test]
+fn promoted_node_keeps_its_role_if_a_request_overtakes_the_old_primarys_heartbeat() {
+    let mut world = formed(RegisterType::External);
+    world.reports[B].log_applied = true;
+    (world.cut, world.register_cut) = ([ALL; 3], [true; 3]);
+    world.run_ms(2_000);
+    world.command(B, &RoleCommand::Promote).unwrap();
+    world.run_until(|world| world.serves(B));
+    see_announcements(&mut world, A, 2);
+    assert!(has_yielded(&world, A));
+
+    // A will ask for B's new record, and the register accepts A's old proposal to remove B.
+    let command = Command { pool: "web".into(), backend: "s1".into(), at_us: 0, weight: None };
+    world.member_mut(B).give(0, command);
+    world.cut[B] = NONE;
+    world.register_cut[A] = false;
+    world.run_ms(1);
+    assert_eq!(world.decided.primary, Some(id(A, 1)));
+
+    (world.cut[A], world.register_cut[B]) = (NONE, false);
+    let keys = crate::Identity::sample(NAMES[A], 1, [NAMES[B]]).keys;
+    let mut requests = 0;
+    for _ in 0..30 {
+        world.sent.retain(|(from, .., bytes)| {
+            let mut opened = Datagram::new();
+            let body = Message::decode(bytes, &keys, &mut opened).unwrap().body;
+            requests += usize::from(*from == A && matches!(body, Body::ManifestRequest { .. }));
+            *from == B || !matches!(body, Body::Heartbeat(_))
+        });
+        world.run_ms(1);
+    }
+    assert!(requests > 0 && world.serves(B));
+
+    world.run_ms(100);
+    assert_eq!(world.decided.primary, Some(id(B, 2)));
 }
 
 #[test]
