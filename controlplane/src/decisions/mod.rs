@@ -385,7 +385,7 @@ impl Keeper {
         record.base = situation.view.decided.stamp();
     }
 
-    /// Updates the workers' orders, and returns what the peers and the register are told about the record.
+    /// Updates the workers' orders, and returns the record's state for the heartbeats and the register.
     pub fn settle<R: Register>(&mut self, now_us: u64, member: &Member<R>) -> Claims {
         let record = &self.stored.record;
         let situation = member.situation(now_us);

@@ -22,7 +22,7 @@ pub struct Documents {
     pub client_trust: Document,
 }
 
-/// What a node says about its record of decisions. See [`Documents`] and [`Announcement`] for the fields.
+/// The state that a node reports for its record of decisions. See [`Documents`] and [`Announcement`] for the fields.
 pub struct Claims {
     pub stamp: Option<(Stamp, u64)>,
     pub is_stored: bool,

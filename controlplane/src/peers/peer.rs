@@ -150,7 +150,7 @@ impl Peer {
             SenderKind::NewIncarnation { replaces: known.is_some() }
         };
 
-        // Only a heartbeat ends a silence. Otherwise the rules would take the one from before it for current.
+        // Only a heartbeat ends a silence. Otherwise the rules would act on the peer's outdated heartbeat.
         let shows_life = matches!(message.body, Body::Heartbeat(_)) || !self.is_silent(now_us);
 
         // The same datagram is sent on every path, so each path has its own replay check.

@@ -111,7 +111,7 @@ impl SharedTrust {
         let at_us = match (previous, shared) {
             (_, Some(shared)) if shared.digest == digest => return true,
             (None, _) => trust.issued_unix().saturating_mul(1_000_000).min(now_us),
-            // The edit replaces this node's own files, whatever the clocks say.
+            // The edit replaces this node's own files, even if the clocks differ.
             (Some(previous), Some(shared)) if shared.digest == previous => {
                 changed_us(trust).max(shared.at_us.saturating_add(1))
             }

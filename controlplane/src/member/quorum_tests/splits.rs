@@ -136,7 +136,7 @@ fn promoted_node_keeps_its_role_if_a_request_overtakes_the_old_primarys_heartbea
     see_announcements(&mut world, A, 2);
     assert!(has_yielded(&world, A));
 
-    // A will ask for B's new record, and the register accepts A's old proposal to remove B.
+    // A will request B's new record, and the register accepts A's old proposal to remove B.
     let command = Command { pool: "web".into(), backend: "s1".into(), at_us: 0, weight: None };
     world.member_mut(B).give(0, command);
     world.cut[B] = NONE;
