@@ -111,6 +111,7 @@ pub fn finish_reload(
     parts: &mut ReloadParts,
 ) -> Result<(), Unavailable> {
     for service in certificates.take_rejected() {
+        parts.renewed.retain(|renewed| *renewed != service);
         parts.failed.push(format!(
             "service {service}: the client CAs and revocation lists were not replaced, because those in use are newer; \
              install the current ones"
