@@ -1,4 +1,4 @@
-"""Builds the simulation and some tests with all mutants of sim/mutants.toml, and tries each."""
+"""Builds the simulation and some tests with all mutants of testing/sim/mutants.toml, and tries each."""
 
 import argparse
 import json
@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 REPO = Path(__file__).resolve().parents[2]
-CATALOG = REPO / "sim" / "mutants.toml"
+CATALOG = REPO / "testing" / "sim" / "mutants.toml"
 # A Rust expression that is true if the environment selects this mutant. A search for rare worlds is
 # faster with several mutants at once, so the variable is a list with commas.
 SWITCH = (

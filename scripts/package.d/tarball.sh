@@ -10,7 +10,7 @@ request_static_link() {
     export RUSTC_WRAPPER=$REPO/scripts/package.d/rustc
     for input in "$HOLDFAST" "$REPO/scripts/package.d/link-twice"; do
         # Cargo has no option to repeat only the last step of a build.
-        [ "$STATIC_HOLDFAST" -nt "$input" ] || touch "$REPO/src/main.rs"
+        [ "$STATIC_HOLDFAST" -nt "$input" ] || touch "$REPO/daemon/src/main.rs"
     done
 }
 

@@ -75,7 +75,7 @@ test_tarball() (
     say "the tarball works on Debian $2"
 )
 
-# check_manual DIRECTORY: tests/docs checks the links of the staged manual, so all of its files must have been installed.
+# check_manual DIRECTORY: daemon/tests/docs checks the links of the staged manual, so all of its files must have been installed.
 check_manual() {
     local missing
     missing=$(diff -rq "$BIN/package/manual" "$ROOT$1" | grep -vF "Only in $ROOT" || true)

@@ -3,7 +3,7 @@
 # shellcheck shell=bash
 
 # Every other package belongs to the product.
-TOOL_PACKAGES=(bench fuzz harness perf perf-tools probe random sim)
+TOOL_PACKAGES=(counts fuzz harness perf perf-tools probe random sim)
 # The programs that the lab's tests and drills run.
 # shellcheck disable=SC2034 # scripts/test uses it.
 PROGRAMS=(holdfast holdfast-perf holdfast-probe echo-server drill sim)

@@ -9,7 +9,7 @@ use controlplane::Manifest;
 
 use crate::content_loader;
 
-const DIRECTORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/last-release");
+const DIRECTORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../daemon/tests/last-release");
 const NAMES: [&str; 5] = ["minimal", "services", "groups", "routed", "cloud"];
 
 /// Writes the served files. Git cannot store them, because the manifest contains their modification times.

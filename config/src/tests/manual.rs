@@ -1,4 +1,4 @@
-//! Checks that `docs/configuration.md` has exactly the keys that serde accepts. `tests/docs` generates that page from
+//! Checks that `docs/configuration.md` has exactly the keys that serde accepts. `daemon/tests/docs` generates that page from
 //! the text of the schema, so it cannot check this itself.
 
 use std::collections::BTreeSet;
@@ -83,7 +83,10 @@ fn manual_has_every_key() {
         }
     }
     let missing: Vec<_> = known.difference(&documented).collect();
-    assert!(missing.is_empty(), "docs/configuration.md lacks {missing:?}; see tests/docs/main.rs");
+    assert!(
+        missing.is_empty(),
+        "docs/configuration.md lacks {missing:?}; see daemon/tests/docs/main.rs"
+    );
     let unknown: Vec<_> = documented.difference(&known).collect();
     assert!(unknown.is_empty(), "docs/configuration.md has the unknown keys {unknown:?}");
 }

@@ -10,7 +10,8 @@ use crate::member::tests::world::{RegisterType, World, identity};
 use crate::member::tests::{CONFIRMED, OPEN};
 use crate::{Event, Identity, Manifest, MemberConfig, NodeState, Offer};
 
-const SAVED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/last-release/heartbeat.bin");
+const SAVED: &str =
+    concat!(env!("CARGO_MANIFEST_DIR"), "/../daemon/tests/last-release/heartbeat.bin");
 
 fn keys() -> KeyRing {
     identity("a", 1).keys

@@ -17,7 +17,7 @@ fn stored_results_open() {
     for (release, requests, samples, p99_ns) in
         [("0.1.0", 874, 876, 7_806_975), ("0.7.0", 3_844, 3_846, 7_413_759)]
     {
-        let stored = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/stored");
+        let stored = Path::new(env!("CARGO_MANIFEST_DIR")).join("../daemon/tests/stored");
         let path = stored.join(release).join("perf.json");
         let [result] = &RunResult::read_file(&path).unwrap()[..] else { panic!("{release}") };
         assert_eq!((result.version.as_str(), result.requests), (release, requests));

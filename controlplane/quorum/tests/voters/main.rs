@@ -18,7 +18,7 @@ use controlplane::{NodeId, NodeName, View};
 use quorum::{Disk, Role, Voter, Voters, is_announcement};
 use random::Random;
 
-/// These names and that of the cluster are those of the files in `tests/stored`.
+/// These names and that of the cluster are those of the files in `daemon/tests/stored`.
 const NAMES: [&str; 3] = ["a", "b", "w"];
 const A: usize = 0;
 const B: usize = 1;

@@ -8,7 +8,7 @@ use super::*;
 
 /// Returns the state that a voter of `release` left on its disk.
 fn stored_state(release: &str, index: usize) -> Vec<u8> {
-    let stored = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/stored");
+    let stored = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../daemon/tests/stored");
     let file = stored.join(release).join("register").join(NAMES[index]).join("register.state");
 
     // Opening the file also writes to it.
