@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use strict_toml::Lines;
+use strict_toml::{EncodingError, Lines};
 
 /// An invalid value in a configuration file.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -45,6 +45,8 @@ pub enum ConfigError {
     Read { path: PathBuf, source: io::Error },
     #[error("{}: {source}", path.display())]
     TooLarge { path: PathBuf, source: io::Error },
+    #[error("{}:{}: {}", path.display(), error.line, error.problem)]
+    Encoding { path: PathBuf, error: EncodingError },
     /// Invalid TOML or unknown keys. The message includes the file and line.
     #[error(transparent)]
     Parse(#[from] strict_toml::StrictError),

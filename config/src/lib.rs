@@ -40,7 +40,7 @@ use std::{
 use contract::{Credential, KeyRing};
 use engine::settings::{PoolSettings, ServiceSettings, SourceLimits, TcpConfig};
 use serde::{Serialize, de::DeserializeOwned};
-use strict_toml::Lines;
+use strict_toml::{EncodingError, Lines};
 use worker_config::PoolCheck;
 
 pub use cluster::groups::GroupBy;
@@ -301,8 +301,8 @@ pub enum LogFormat {
     Json,
 }
 
-/// Reads and validates the file at `path`. Appends a message to `warnings` for each ignored line in the file or its
-/// profile files, even on error.
+/// Reads and validates the file at `path`. Appends a message to `warnings` for each valid setting that is
+/// probably a mistake.
 ///
 /// # Errors
 /// Fails if the file cannot be read, is not valid TOML, has unknown or missing keys, or contains invalid values. All
@@ -329,12 +329,12 @@ pub fn parse(
     path: &Path,
     warnings: &mut Vec<String>,
 ) -> Result<NodeConfig, ConfigError> {
-    let (mut file, lines) = deserialize::<schema::NodeFile>(text, path, warnings)?;
+    let (mut file, lines) = deserialize::<schema::NodeFile>(text, path)?;
     let invalid = |problems| ConfigError::invalid(path, &lines, problems);
     counts::validate(&file).map_err(invalid)?;
     let host = node::host::expand(&mut file).map_err(invalid)?;
     let base = path.parent().unwrap_or(Path::new(""));
-    let mut profiles = Profiles::load(&file.node, base, warnings).map_err(invalid)?;
+    let mut profiles = Profiles::load(&file.node, base).map_err(invalid)?;
     if host.is_some() {
         node::host::lift_send_limit(&mut profiles.lan);
     }
@@ -347,18 +347,15 @@ pub fn parse(
 }
 
 fn read_file(path: &Path) -> Result<String, ConfigError> {
-    strict_toml::read_text(path).map_err(|source| match source.kind() {
-        io::ErrorKind::FileTooLarge => ConfigError::TooLarge { path: path.into(), source },
-        _ => ConfigError::Read { path: path.into(), source },
+    strict_toml::read_text(path).map_err(|error| match error.downcast::<EncodingError>() {
+        Ok(error) => ConfigError::Encoding { path: path.into(), error },
+        Err(source) if source.kind() == io::ErrorKind::FileTooLarge => {
+            ConfigError::TooLarge { path: path.into(), source }
+        }
+        Err(source) => ConfigError::Read { path: path.into(), source },
     })
 }
 
-fn deserialize<T: DeserializeOwned>(
-    text: &str,
-    path: &Path,
-    warnings: &mut Vec<String>,
-) -> Result<(T, Lines), ConfigError> {
-    let name = path.display().to_string();
-    warnings.extend(strict_toml::warnings::<T>(text, &name, hints::for_key));
-    Ok(strict_toml::from_toml_with(text, &name, hints::for_key)?)
+fn deserialize<T: DeserializeOwned>(text: &str, path: &Path) -> Result<(T, Lines), ConfigError> {
+    Ok(strict_toml::from_toml_with(text, &path.display().to_string(), hints::for_key)?)
 }

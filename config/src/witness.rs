@@ -37,12 +37,12 @@ impl WitnessConfig {
     }
 }
 
-/// Reads and validates the file at `path`, with the same warnings as [`super::load`].
+/// Reads and validates the file at `path`.
 ///
 /// # Errors
 /// Fails in the same cases as [`super::load`].
-pub fn load(path: &Path, warnings: &mut Vec<String>) -> Result<WitnessConfig, ConfigError> {
-    parse(&read_file(path)?, path, warnings)
+pub fn load(path: &Path) -> Result<WitnessConfig, ConfigError> {
+    parse(&read_file(path)?, path, &mut Vec::new())
 }
 
 /// Returns whether the file at `path` is meant for a witness, even if it has invalid settings.
@@ -56,9 +56,9 @@ pub fn is_witness_file(path: &Path) -> bool {
 pub fn parse(
     text: &str,
     path: &Path,
-    warnings: &mut Vec<String>,
+    _warnings: &mut Vec<String>,
 ) -> Result<WitnessConfig, ConfigError> {
-    let (file, lines) = deserialize::<WitnessFile>(text, path, warnings)?;
+    let (file, lines) = deserialize::<WitnessFile>(text, path)?;
     let base = path.parent().unwrap_or(Path::new(""));
     let mut check = Checker::default();
     let cluster = check.name("cluster.name", &file.cluster.name);

@@ -133,21 +133,13 @@ fn check_fails_if_the_client_ca_file_has_no_root() {
 }
 
 #[test]
-fn check_warns_about_ignored_lines_and_succeeds() {
-    let output = check(&format!("encryption none\n{NODE}"), &["--json"], 0);
-    assert!(serde_json::from_str::<serde_json::Value>(&output.stdout).is_ok());
-    let text = output.stderr;
-    assert!(text.starts_with("warning: ") && text.contains("node.toml:1: ignored"), "{text}");
-    assert!(text.ends_with("write encryption = \"none\" in [cluster]\n"), "{text}");
+fn line_that_is_not_toml_fails_every_command() {
     assert_eq!(check(NODE, &[], 0).stderr, "");
-}
 
-#[test]
-fn ignored_lines_of_an_invalid_file_are_reported() {
-    let (_directory, file) = write_config("cluster\n");
+    let (_directory, file) = write_config(&format!("encryption none\n{NODE}"));
     for command in ["check", "run", "witness", "doctor"] {
         let output = holdfast(&[command, "-c", file.to_str().unwrap()], 1);
-        assert!(output.stderr.contains("node.toml:1: ignored the line"), "{command}");
+        assert!(output.stderr.contains("node.toml:1: expected `key = value`"), "{command}");
     }
 }
 

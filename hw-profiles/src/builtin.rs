@@ -79,21 +79,19 @@ pub fn for_nic(id: PciId) -> Option<&'static str> {
 /// Loads the profile `name` and overrides its keys with those in `override_file`. The name of a driver, such as
 /// `net_tap`, selects its profile too.
 pub fn load(name: &str, override_file: Option<&Path>) -> Result<Profile, ProfileError> {
-    load_with_warnings(name, override_file, &mut Vec::new())
-}
-
-/// Like [`load`], but also appends the file's [warnings](strict_toml::warnings), even if the file is invalid.
-pub fn load_with_warnings(
-    name: &str,
-    override_file: Option<&Path>,
-    warnings: &mut Vec<String>,
-) -> Result<Profile, ProfileError> {
     let Some(path) = override_file else { return load_text(name, None) };
     let text = strict_toml::read_text(path)
         .map_err(|source| ProfileError::Unreadable { path: path.to_owned(), source })?;
-    let source_name = path.display().to_string();
-    warnings.extend(strict_toml::warnings::<Profile>(&text, &source_name, |_| None));
-    load_text(name, Some((&text, &source_name)))
+    load_text(name, Some((&text, &path.display().to_string())))
+}
+
+/// Equals [`load`], because no profile file causes a warning.
+pub fn load_with_warnings(
+    name: &str,
+    override_file: Option<&Path>,
+    _warnings: &mut Vec<String>,
+) -> Result<Profile, ProfileError> {
+    load(name, override_file)
 }
 
 /// Like [`load`], but takes the overrides as TOML text and a source name for error messages.

@@ -6,7 +6,7 @@ use std::{
 };
 
 use contract::{KeyRing, KeyRingError};
-use strict_toml::read_text;
+use strict_toml::read_bytes;
 
 use crate::types::Secret;
 
@@ -30,6 +30,11 @@ pub enum KeyError {
         path.display()
     )]
     Line { path: PathBuf, line: usize, characters: usize },
+    #[error(
+        "{}, line {line}: unexpected character U+{code:04X}; remove it, and save the file as UTF-8",
+        path.display()
+    )]
+    Character { path: PathBuf, line: usize, code: u32 },
     #[error("{}: {source}; write one key per line", path.display())]
     Ring { path: PathBuf, source: KeyRingError },
 }
@@ -43,8 +48,10 @@ impl KeySource {
         let Some(path) = &self.file else {
             return Ok(KeyRing::single(&self.cluster, &link_key(&self.secret)));
         };
-        let text =
-            read_text(path).map_err(|source| KeyError::Read { path: path.clone(), source })?;
+        let bytes =
+            read_bytes(path).map_err(|source| KeyError::Read { path: path.clone(), source })?;
+        // A comment may be in any encoding. In a key, the replacement for an undecodable byte is an error.
+        let (text, ..) = encoding_rs::UTF_8.decode(&bytes);
         self.parse_ring(&text, path)
     }
 
@@ -65,14 +72,21 @@ fn secrets(text: &str, path: &Path) -> Result<Vec<[u8; 32]>, KeyError> {
     // Editors and web pages may add visible or invisible spaces around a key.
     let space = |ch: char| ch.is_whitespace() || matches!(ch, '\u{200b}' | '\u{feff}');
     let before_comment = |line| str::split(line, '#').next().unwrap_or_default();
-    let lines = text.lines().map(|line| before_comment(line).trim_matches(space));
-    let keys = lines.enumerate().filter(|(_, line)| !line.is_empty());
-    keys.map(|(index, line)| {
-        let (path, characters) = (path.to_owned(), line.chars().count());
-        let invalid_line = |()| KeyError::Line { path, line: index + 1, characters };
-        line.parse::<Secret>().map(|secret| link_key(&secret)).map_err(invalid_line)
-    })
-    .collect()
+    // If a carriage return did not end a comment, the keys after it would be lost silently.
+    let lines = text.lines().flat_map(|line| line.split('\r'));
+    let lines = lines.map(|line| before_comment(line).trim_matches(space));
+
+    let keys = (1..).zip(lines).filter(|(_, key)| !key.is_empty());
+    keys.map(|(line, key)| parse_key(key, path, line)).collect()
+}
+
+fn parse_key(key: &str, path: &Path, line: usize) -> Result<[u8; 32], KeyError> {
+    if let Some(ch) = key.chars().find(|ch| !ch.is_ascii() || ch.is_control()) {
+        return Err(KeyError::Character { path: path.into(), line, code: ch.into() });
+    }
+
+    let invalid = |()| KeyError::Line { path: path.into(), line, characters: key.len() };
+    key.parse::<Secret>().map(|secret| link_key(&secret)).map_err(invalid)
 }
 
 #[cfg(test)]

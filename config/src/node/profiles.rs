@@ -22,21 +22,16 @@ impl Profiles {
     ///
     /// # Errors
     /// Fails if a profile name is unknown, or an override file is unreadable or invalid.
-    pub fn load(
-        section: &NodeSection,
-        base: &Path,
-        warnings: &mut Vec<String>,
-    ) -> Result<Self, Vec<Problem>> {
-        let mut lan =
-            load("node", &section.profile, section.profile_file.as_deref(), base, warnings)?;
+    pub fn load(section: &NodeSection, base: &Path) -> Result<Self, Vec<Problem>> {
+        let mut lan = load("node", &section.profile, section.profile_file.as_deref(), base)?;
         if section.address.is_some() && section.profile_file.is_none() {
             // Every mbuf is resident from the start. The node computes how much memory EAL needs.
             (lan.mempool.mbufs, lan.eal.memory_mib) = (3 * crate::Host::GATE_FRAMES, 0);
         }
 
-        let mut of_port = |key: String, name: Option<&str>, file: Option<&str>| match (name, file) {
+        let of_port = |key: String, name: Option<&str>, file: Option<&str>| match (name, file) {
             (None, None) => Ok(lan.clone()),
-            _ => load(&key, name.unwrap_or(&section.profile), file, base, warnings),
+            _ => load(&key, name.unwrap_or(&section.profile), file, base),
         };
 
         let mut links = Vec::new();
@@ -67,16 +62,9 @@ fn load(
     name: &str,
     file: Option<&str>,
     base: &Path,
-    warnings: &mut Vec<String>,
 ) -> Result<Profile, Vec<Problem>> {
     let path = file.map(|file| base.join(file));
-    let mut file_warnings = Vec::new();
-    let profile = hw_profiles::load_with_warnings(name, path.as_deref(), &mut file_warnings);
-    // Several ports may use the same file, so avoid repeating its warnings.
-    if file_warnings.first().is_some_and(|first| !warnings.contains(first)) {
-        warnings.append(&mut file_warnings);
-    }
-    profile.map_err(|error| {
+    hw_profiles::load(name, path.as_deref()).map_err(|error| {
         let (key, hint) = match (file, &error) {
             (Some(_), ProfileError::UnknownName { .. }) | (None, _) => {
                 ("profile", "`holdfast profiles` lists the available profiles".to_owned())

@@ -1,13 +1,12 @@
 //! Validates a `[register]` of kind `etcd`: its endpoints, credentials and key.
 
 use std::{
-    io,
     path::{Path, PathBuf},
     time::Duration,
 };
 
 use ::etcd::{Endpoint, Identity, Login, Owner, Tls, thread::Setup};
-use strict_toml::read_bytes;
+use strict_toml::read_text;
 
 use crate::NodeConfig;
 use crate::checker::Checker;
@@ -156,11 +155,8 @@ fn login(section: &RegisterSection, base: &Path, check: &mut Checker) -> Option<
             return None;
         }
     };
-    match read_bytes(&file).and_then(|bytes| io::read_to_string(&bytes[..])) {
-        Ok(text) => {
-            let password = text.strip_prefix('\u{feff}').unwrap_or(&text);
-            Some(Login { user, password: password.trim_end_matches(['\r', '\n']).into() })
-        }
+    match read_text(&file) {
+        Ok(text) => Some(Login { user, password: text.trim_end_matches(['\r', '\n']).into() }),
         Err(error) => {
             let message = format!("cannot read {}: {error}", file.display());
             check.fail(
@@ -231,6 +227,14 @@ mod tests {
         assert!(!format!("{login:?}").contains("secret"));
         let message = with_register(base).unwrap_err();
         assert!(message.contains("register.password_file: is missing"), "{message}");
+
+        std::fs::write(&file, b"\xff\xfep\0w\0\r\0\n\0").unwrap();
+        assert_eq!(with_register(&text).unwrap().login.unwrap().password.expose(), "pw");
+        for undecodable in [&b"p\0w\0"[..], b"p\xe4sswort"] {
+            std::fs::write(&file, undecodable).unwrap();
+            assert!(with_register(&text).unwrap_err().contains("save the file as UTF-8"));
+        }
+
         std::fs::remove_file(&file).unwrap();
         assert!(with_register(&text).unwrap_err().contains("cannot read"));
     }

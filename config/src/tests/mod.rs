@@ -14,7 +14,6 @@ mod size;
 mod standby;
 mod tls;
 mod typing;
-mod warnings;
 
 use contract::Incarnation;
 use engine::content::Content;

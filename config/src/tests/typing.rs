@@ -2,8 +2,6 @@
 
 use std::fs;
 
-use strict_toml::read_text;
-
 use super::super::{load, load_strict, parse, testing::GOOD, witness};
 use super::{ConfigError, NodeConfig, read};
 
@@ -74,7 +72,7 @@ const SYNTAX: &[Case] = &[
     (PORT, "port: 5432", Rejected(&[":9: ", "port = …"])),
     (PORT, "port 5432", Rejected(&[":9: ", "expected `key = value` or"])),
     ("\"pg1\"", "pg1", Rejected(&[":18: ", "must be quoted", "name = \"…\""])),
-    ("\"pg1\"", "“pg1”", Accepted),
+    ("\"pg1\"", "“pg1”", Rejected(&[":18: ", "typographic quotation mark", "straight quotes"])),
     ("#pool", "check = \"expect\"\ncheck_expect = \"C:\\pong\"", Rejected(&[":16: ", "backslash"])),
     (
         "#pool",
@@ -349,9 +347,13 @@ fn lenient_forms_equal_strict_forms() {
     }
 }
 
-/// Parses the same configuration as saved by Windows editors or pasted from web pages.
+fn utf16(text: &str, unit: fn(u16) -> [u8; 2]) -> Vec<u8> {
+    text.encode_utf16().flat_map(unit).collect()
+}
+
+/// Reads the same configuration as saved by Windows editors or pasted from web pages.
 #[test]
-fn encodings_and_pasted_text_are_accepted() {
+fn saved_or_pasted_file_is_read_whole_or_rejected_with_its_line() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("node.toml");
     let read = |bytes: &[u8]| -> Result<NodeConfig, ConfigError> {
@@ -359,38 +361,37 @@ fn encodings_and_pasted_text_are_accepted() {
         load(&path, &mut Vec::new())
     };
     let expected = read(BASE.as_bytes()).unwrap().manifest();
-    let utf16 = |unit: fn(u16) -> [u8; 2]| -> Vec<u8> {
-        format!("\u{feff}{BASE}").encode_utf16().flat_map(unit).collect()
-    };
+
+    let marked = format!("\u{feff}{}", BASE.replace('\n', "\r\n"));
     for (variant, bytes) in [
         ("CRLF", BASE.replace('\n', "\r\n").into_bytes()),
-        ("CR", BASE.replace('\n', "\r").into_bytes()),
-        ("byte order mark", format!("\u{feff}{BASE}").into_bytes()),
-        ("UTF-16LE", utf16(u16::to_le_bytes)),
-        ("UTF-16BE", utf16(u16::to_be_bytes)),
-        ("typographic quotes", BASE.replace(" \"", " “").replace("\"\n", "”\n").into_bytes()),
-        ("German quotes", BASE.replace(" \"", " „").replace("\"\n", "“\n").into_bytes()),
-        ("single quotes", BASE.replace(" \"", " ‘").replace("\"\n", "’\n").into_bytes()),
-        ("no-break spaces", BASE.replace(' ', "\u{a0}").into_bytes()),
+        ("byte order mark", marked.clone().into_bytes()),
+        ("UTF-16LE", utf16(&marked, u16::to_le_bytes)),
+        ("UTF-16BE", utf16(&marked, u16::to_be_bytes)),
         ("tabs", BASE.replace(" = ", "\t=\t").into_bytes()),
         ("trailing spaces", BASE.replace('\n', "  \n").into_bytes()),
-        ("fence", format!("```toml\n{BASE}```\n").into_bytes()),
-        ("title", format!("/etc/holdfast/node.toml\n\n{BASE}").into_bytes()),
-        ("comment in Latin-1", [b"# f\xfcr\n", BASE.as_bytes()].concat()),
     ] {
         let config = read(&bytes).unwrap_or_else(|error| panic!("{variant}: {error}"));
         assert_eq!(config.manifest().text(), expected.text(), "{variant}");
     }
-    for rest in ["...\n", "…\n", "Then start the node:\n"] {
-        for line_ending in ["\n", "\r\n", "\r"] {
-            let text = format!("{BASE}{rest}").replace('\n', line_ending);
-            let message = read(text.as_bytes()).unwrap_err().to_string();
-            let expected = "node.toml:39: expected `key = value` or a [table] header";
-            assert!(message.contains(expected), "{message}");
-        }
+
+    for (bytes, expected) in [
+        (BASE.replace('\n', "\r").into_bytes(), "1: carriage return"),
+        (utf16(BASE, u16::to_le_bytes), "1: NUL character, as in UTF-16 without"),
+        ([BASE.as_bytes(), b"# f\xfcr\n"].concat(), "39: bytes that are not valid UTF-8"),
+        ([BASE.as_bytes(), b"x = \"\xfc\"\n"].concat(), "39: bytes that are not valid UTF-8"),
+        (BASE.replace(" \"", " „").replace("\"\n", "“\n").into_bytes(), "2: typographic"),
+        (BASE.replace(" \"", " ‘").replace("\"\n", "’\n").into_bytes(), "2: typographic"),
+        (BASE.replace(' ', "\u{a0}").into_bytes(), "2: no-break"),
+        (format!("```toml\n{BASE}```\n").into_bytes(), "1: Markdown code fence"),
+        (format!("encryption none\n{BASE}").into_bytes(), "1: expected `key = value`"),
+        (format!("{BASE}...\n").into_bytes(), "39: expected `key = value`"),
+        (format!("{BASE}…\n").into_bytes(), "39: expected `key = value`"),
+        (format!("{marked}Then start the node:\r\n").into_bytes(), "39: expected `key = value`"),
+    ] {
+        let message = read(&bytes).unwrap_err().to_string();
+        assert!(message.starts_with(&format!("{}:{expected}", path.display())), "{message}");
     }
-    let message = read(&[BASE.as_bytes(), b"x = \"\xfc\"\n"].concat()).unwrap_err().to_string();
-    assert!(message.contains("node.toml:39: ") && message.contains("UTF-8"), "{message}");
 }
 
 #[test]
@@ -410,7 +411,7 @@ fn invalid_values_report_the_line_of_their_key() {
     assert!(message.contains("node.toml:42: peer[1].lan: "), "{message}");
 }
 
-/// Profile override files are also written by hand, so they get the same lenient parsing.
+/// Profile override files are also written by hand, so they have the same reader.
 #[test]
 fn profile_file_errors_have_line_numbers() {
     let directory = tempfile::tempdir().unwrap();
@@ -421,9 +422,11 @@ fn profile_file_errors_have_line_numbers() {
             .map_err(|error| error.to_string())
     };
     let config =
-        read("\u{feff}Our cards\r\n\r\nburst_size = “16”\r\n[idle]\r\nsleep_us = \"1ms\"\r\n");
+        read("\u{feff}# Our NICs\r\nburst_size = \"16\"\r\n[idle]\r\nsleep_us = \"1ms\"\r\n");
     let profile = config.unwrap().profiles.lan;
     assert_eq!((profile.burst_size, profile.idle.sleep_us), (16, 1000));
+    let message = read("\nstrategy spin\n").unwrap_err();
+    assert!(message.contains("site.toml:2: expected `key = value`"), "{message}");
     let message = read("burst_size = 1.5\n[idle]\nslep_us = 7\n").unwrap_err();
     let lines: Vec<_> = message.lines().collect();
     assert_eq!(lines.len(), 2, "{message}");
@@ -459,34 +462,54 @@ fn unroutable_backend_is_rejected_only_by_check() {
 }
 
 #[test]
-fn witness_and_key_files_are_parsed_leniently() {
+fn witness_file_has_the_same_reader() {
     let directory = tempfile::tempdir().unwrap();
-    let (path, keys) = (directory.path().join("witness.toml"), directory.path().join("link.keys"));
+    let path = directory.path().join("witness.toml");
+    let read = |text: &str| {
+        fs::write(&path, utf16(&format!("\u{feff}{text}"), u16::to_le_bytes)).unwrap();
+        witness::load(&path).map_err(|error| error.to_string())
+    };
     let text = format!(
-        "Witness\n[cluster]\nname = “lab”\nsecret = “{}”\n[register]\nkind = “raft”\n\
-         voters = {{ a = “10.79.0.1:7500”, b = “10.79.0.2:7500”, w = “10.79.0.3:7500” }}\n[witness]\nname = “w”\n",
+        "[cluster]\nname = 'lab'\nsecret = '{}'\n[register]\nkind = 'raft'\n\
+         voters = {{ a = '10.79.0.1:7500', b = '10.79.0.2:7500', w = '10.79.0.3:7500' }}\n[witness]\nname = 'w'\n",
         "ab".repeat(32)
     );
-    fs::write(&path, text.replace('\n', "\r\n")).unwrap();
-    assert_eq!(witness::load(&path, &mut Vec::new()).unwrap().raft.others.len(), 2);
-    fs::write(&path, text.replace("“raft”", "“pair”")).unwrap();
-    let message = witness::load(&path, &mut Vec::new()).unwrap_err().to_string();
-    assert!(message.contains("witness.toml:6: register.kind: "), "{message}");
+    assert_eq!(read(&text.replace('\n', "\r\n")).unwrap().raft.others.len(), 2);
 
-    let two = format!("{}\n\n{}\n", "cd".repeat(32), "ab".repeat(32));
+    let message = read(&text.replace("'raft'", "'pair'")).unwrap_err();
+    assert!(message.contains("witness.toml:5: register.kind: "), "{message}");
+    let message = read(&format!("level debug\n{text}")).unwrap_err();
+    assert!(message.contains("witness.toml:1: expected `key = value`"), "{message}");
+}
+
+#[test]
+fn key_file_yields_all_its_keys_or_an_error() {
+    let directory = tempfile::tempdir().unwrap();
     let node = GOOD.replace("cores = [0]", "key_file = \"link.keys\"");
-    let utf16: Vec<u8> =
-        format!("\u{feff}{two}").encode_utf16().flat_map(u16::to_le_bytes).collect();
-    let forms = [
+    let read = |bytes: &[u8]| {
+        fs::write(directory.path().join("link.keys"), bytes).unwrap();
+        let config = parse(&node, &directory.path().join("node.toml"), &mut Vec::new());
+        config.map(|config| config.keys).map_err(|error| error.to_string())
+    };
+    let two = format!("{} # new\n\n{}\n", "cd".repeat(32), "ab".repeat(32));
+    let expected = read(two.as_bytes()).unwrap();
+    assert_eq!(expected.ids().count(), 2);
+
+    for form in [
         two.replace('\n', "\r\n").into_bytes(),
         two.replace('\n', "\r").into_bytes(),
         format!("\u{feff}\n {}", two.replace('\n', " \u{a0}\n")).into_bytes(),
-        utf16,
-    ];
-    for form in forms {
-        fs::write(&keys, form).unwrap();
-        assert_eq!(read_text(&keys).unwrap().matches("cd").count(), 32);
-        let config = parse(&node, &directory.path().join("node.toml"), &mut Vec::new()).unwrap();
-        assert_eq!(config.keys.ids().count(), 2);
+        utf16(&format!("\u{feff}{two}"), u16::to_le_bytes),
+        [b"# f\xfcr\n", two.as_bytes()].concat(),
+    ] {
+        assert_eq!(read(&form).unwrap(), expected);
+    }
+
+    for (form, expected) in [
+        (utf16(&two, u16::to_le_bytes), "line 1: unexpected character U+0000"),
+        ([two.as_bytes(), b"\xfc"].concat(), "line 4: unexpected character U+FFFD"),
+    ] {
+        let message = read(&form).unwrap_err();
+        assert!(message.contains(expected) && message.contains("as UTF-8"), "{message}");
     }
 }

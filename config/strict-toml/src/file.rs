@@ -7,11 +7,14 @@ use std::path::Path;
 /// Maximum size of a configuration file, in bytes. Parsing needs several times the file size in memory.
 pub const MAX_FILE_BYTES: usize = 4 << 20;
 
-/// Placeholder for bytes that cannot be decoded. It is a Unicode noncharacter, so valid text never contains it.
-pub(super) const UNREADABLE: char = '\u{ffff}';
-
-/// Placeholder for an odd trailing byte in UTF-16. It is an invisible character, so it causes only a warning.
-const INCOMPLETE: char = '\u{feff}';
+/// The first line of a file that is not text in a supported encoding.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("line {line}: {problem}")]
+pub struct EncodingError {
+    pub line: usize,
+    /// The cause and the remedy.
+    pub problem: String,
+}
 
 /// Reads a file of at most [`MAX_FILE_BYTES`]. The file may be a pipe or a device.
 ///
@@ -30,77 +33,63 @@ pub fn read_bytes(path: &Path) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Reads a text file in UTF-8, or in UTF-16 as saved by some Windows editors. Strips any byte order mark. Lines in the
-/// result end in LF or CRLF.
+/// Reads a text file in UTF-8, or in UTF-16 with a byte order mark. Strips the mark.
 ///
 /// # Errors
-/// Fails if [`read_bytes`] fails. Undecodable bytes are not an error here, since they may be in a comment.
+/// Fails if [`read_bytes`] fails, or with an [`EncodingError`] inside the I/O error.
 pub fn read_text(path: &Path) -> io::Result<String> {
-    read_bytes(path).map(|bytes| decode(&bytes))
+    decode(&read_bytes(path)?).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }
 
-fn decode(bytes: &[u8]) -> String {
-    let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
-        let units = bytes.chunks_exact(2).map(|pair| unit([pair[0], pair[1]]));
-        let text = char::decode_utf16(units).map(|ch| ch.unwrap_or(UNREADABLE));
-        text.chain((bytes.len() % 2 == 1).then_some(INCOMPLETE)).collect::<String>()
-    };
-    let text = match bytes {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        // Configuration files start with an ASCII character, so a zero byte here indicates UTF-16.
-        [1..=0xff, 0, ..] => utf16(bytes, u16::from_le_bytes),
-        [0, 1..=0xff, ..] => utf16(bytes, u16::from_be_bytes),
-        _ => {
-            let mut text = String::with_capacity(bytes.len());
-            for chunk in bytes.utf8_chunks() {
-                text.push_str(chunk.valid());
-                text.extend((!chunk.invalid().is_empty()).then_some(UNREADABLE));
-            }
-            text
-        }
-    };
-    normalize_line_endings(text.strip_prefix('\u{feff}').unwrap_or(&text))
-}
+fn decode(bytes: &[u8]) -> Result<String, EncodingError> {
+    let (text, encoding, is_malformed) = encoding_rs::UTF_8.decode(bytes);
 
-/// Converts each CR that is not followed by LF to LF. This is safe because TOML strings cannot contain a bare CR.
-pub(super) fn normalize_line_endings(text: &str) -> String {
-    let mut lines = String::with_capacity(text.len());
-    let mut rest = text;
-    while let Some(at) = rest.find('\r') {
-        lines.push_str(&rest[..at]);
-        let after = rest[at..].trim_start_matches('\r');
-        if after.starts_with('\n') {
-            lines.push('\r');
-        } else {
-            lines.extend(std::iter::repeat_n('\n', rest.len() - at - after.len()));
-        }
-        rest = after;
-    }
-    lines + rest
+    // UTF-16 without a mark is often valid UTF-8, with a NUL beside each character.
+    let is_invalid = |ch| ch == '\0' || is_malformed && ch == char::REPLACEMENT_CHARACTER;
+    let Some(offset) = text.find(is_invalid) else { return Ok(text.into_owned()) };
+
+    let problem = if text[offset..].starts_with('\0') {
+        "NUL character, as in UTF-16 without a byte order mark; save the file as UTF-8".into()
+    } else {
+        format!("bytes that are not valid {}; save the file as UTF-8", encoding.name())
+    };
+    Err(EncodingError { line: text[..offset].matches('\n').count() + 1, problem })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    #[test]
-    fn incomplete_utf16_character_is_not_dropped() {
-        assert_eq!(decode(b"\xff\xfea\0b"), format!("a{INCOMPLETE}"));
+    fn utf16(text: &str, unit: fn(u16) -> [u8; 2]) -> Vec<u8> {
+        text.encode_utf16().flat_map(unit).collect()
     }
 
     #[test]
-    fn decodes_all_windows_encodings() {
-        let text = "a = 'ü'\n";
-        let encode = |unit: fn(u16) -> [u8; 2], text: &str| -> Vec<u8> {
-            text.encode_utf16().flat_map(unit).collect()
-        };
-        let with_bom = format!("\u{feff}{text}");
-        assert_eq!(decode(&encode(u16::to_le_bytes, &with_bom)), text);
-        assert_eq!(decode(&encode(u16::to_be_bytes, &with_bom)), text);
-        assert_eq!(decode(&encode(u16::to_le_bytes, text)), text);
-        assert_eq!(decode(with_bom.as_bytes()), text);
-        assert_eq!(decode(b"a = '\xfc'"), format!("a = '{UNREADABLE}'"));
-        assert_eq!(decode(b""), "");
+    fn byte_order_mark_selects_the_encoding() {
+        let text = "a = 'ü\u{fffd}'\r\n";
+        let marked = format!("\u{feff}{text}");
+        for bytes in [
+            text.into(),
+            marked.clone().into_bytes(),
+            utf16(&marked, u16::to_le_bytes),
+            utf16(&marked, u16::to_be_bytes),
+        ] {
+            assert_eq!(decode(&bytes).unwrap(), text);
+        }
+        assert_eq!(decode(b"").unwrap(), "");
+    }
+
+    #[test]
+    fn undecodable_bytes_are_reported_with_their_line() {
+        for (bytes, expected) in [
+            (&b"a = 1\nb = '\xfc'"[..], "line 2: bytes that are not valid UTF-8; "),
+            (b"\xff\xfea\0\n\0b", "line 2: bytes that are not valid UTF-16LE; "),
+            (b"\xfe\xff\xd8\0\0a", "line 1: bytes that are not valid UTF-16BE; "),
+            (&utf16("a = 'ü'", u16::to_le_bytes), "line 1: NUL character, as in UTF-16 without"),
+            (&utf16("a = 1", u16::to_be_bytes), "line 1: NUL character"),
+        ] {
+            let message = decode(bytes).unwrap_err().to_string();
+            assert!(message.starts_with(expected), "{message}");
+        }
     }
 }

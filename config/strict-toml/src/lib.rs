@@ -2,16 +2,14 @@
 //! source name, the line number and the key's path.
 //!
 //! The reader accepts any unambiguous form of a value: `"5432"` for a number, `"2s"` for a key that ends in `_ms`, or a
-//! single value for a list. It also cleans up text pasted from editors and web pages. Callers should show the
-//! [`warnings`] about any input that is ignored.
+//! single value for a list. It never repairs or skips text that is not TOML.
 //!
 //! The known keys are the field names that the type passes to serde, so there is no separate list to maintain. Serde
 //! does not expose them for flattened structs or for untagged or internally tagged enums, so use only ordinary structs
 //! with this reader.
 
-mod clean;
+mod characters;
 mod file;
-mod known_keys;
 mod line_index;
 mod lines;
 mod node;
@@ -19,22 +17,21 @@ mod number;
 mod one_or_more;
 mod problem;
 mod syntax;
-mod warnings;
 
 use serde::de::DeserializeOwned;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
+use toml_parser::Source;
+use toml_parser::lexer::TokenKind;
 
-use clean::{Cleaned, clean};
 use node::Table;
 use problem::Problems;
 
-pub use file::{MAX_FILE_BYTES, read_bytes, read_text};
+pub use file::{EncodingError, MAX_FILE_BYTES, read_bytes, read_text};
 pub use lines::Lines;
 pub use number::unit_of;
 pub use one_or_more::OneOrMore;
 pub use problem::MAX_MESSAGES;
-pub use warnings::warnings;
 
 /// Maximum number of keys, tables and lists in a document. The parser needs about 1 KiB per table, and a table may take
 /// only two bytes of input.
@@ -65,10 +62,9 @@ pub fn from_toml_with<T: DeserializeOwned>(
     source_name: &str,
     advice: Advice,
 ) -> Result<(T, Lines), StrictError> {
-    let cleaned = clean(text);
-    let table = parse(&cleaned, source_name, advice)?;
-    let value = read(&table, &cleaned.text, source_name, advice)?;
-    Ok((value, Lines::new(table.get_ref(), &cleaned.text)))
+    let table = parse(text, source_name, advice)?;
+    let value = read(&table, text, source_name, advice)?;
+    Ok((value, Lines::new(table.get_ref(), text)))
 }
 
 /// Returns the string value of `key` in `table`, without validating the other keys.
@@ -78,8 +74,7 @@ pub fn lookup(
     table: &str,
     key: &str,
 ) -> Result<Option<String>, StrictError> {
-    let cleaned = clean(text);
-    let root = parse(&cleaned, source_name, |_| None)?;
+    let root = parse(text, source_name, |_| None)?;
     let value = root.get_ref().get(table).and_then(|table| table.get_ref().get(key));
     Ok(value.and_then(|value| value.get_ref().as_str()).map(str::to_owned))
 }
@@ -106,7 +101,7 @@ pub fn to_table(text: &str) -> Result<toml::Table, StrictError> {
             DeValue::Table(it) => table(it).into(),
         }
     }
-    Ok(table(parse(&clean(text), "the configuration", |_| None)?.get_ref()))
+    Ok(table(parse(text, "the configuration", |_| None)?.get_ref()))
 }
 
 /// Deserializes a `T` from `base` with the keys in `overrides` replaced. Tables are merged key by key. Error messages
@@ -125,14 +120,12 @@ pub fn from_toml_over_all<T: DeserializeOwned>(
     overrides: &str,
     source_name: &str,
 ) -> Result<T, StrictError> {
-    let bases: Vec<_> = bases.iter().map(|base| clean(base)).collect();
-    let overrides = clean(overrides);
     let mut merged = Spanned::new(0..0, DeTable::new());
-    for base in &bases {
+    for base in bases {
         merge(merged.get_mut(), parse(base, "base", |_| None)?.into_inner());
     }
-    merge(merged.get_mut(), parse(&overrides, source_name, |_| None)?.into_inner());
-    read(&merged, &overrides.text, source_name, |_| None)
+    merge(merged.get_mut(), parse(overrides, source_name, |_| None)?.into_inner());
+    read(&merged, overrides, source_name, |_| None)
 }
 
 /// Returns a "did you mean" suffix with the closest known name, or an empty string if none is similar.
@@ -147,11 +140,11 @@ pub fn did_you_mean<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) ->
 }
 
 fn parse<'t>(
-    Cleaned { text, items }: &'t Cleaned,
+    text: &'t str,
     source_name: &str,
     advice: Advice,
 ) -> Result<Spanned<DeTable<'t>>, StrictError> {
-    if *items > MAX_ITEMS {
+    if count_items(text) > MAX_ITEMS {
         let message = format!(
             "the file exceeds the limit of {MAX_ITEMS} keys, tables and lists; make it smaller"
         );
@@ -167,6 +160,14 @@ fn parse<'t>(
     };
     let problems = syntax::problems(text, table.get_ref(), &errors, advice);
     if problems.is_empty() { Ok(table) } else { Err(problem::report(problems, text, source_name)) }
+}
+
+/// Returns an upper bound on the number of keys, tables and lists.
+fn count_items(text: &str) -> usize {
+    use TokenKind::{Dot, Equals, LeftCurlyBracket, LeftSquareBracket};
+
+    let kinds = Source::new(text).lex().map(|token| token.kind());
+    kinds.filter(|kind| matches!(kind, Equals | Dot | LeftCurlyBracket | LeftSquareBracket)).count()
 }
 
 fn merge<'t>(base: &mut DeTable<'t>, overrides: DeTable<'t>) {

@@ -16,6 +16,12 @@ impl<'t> LineIndex<'t> {
         self.starts.partition_point(|start| *start <= offset)
     }
 
+    /// Returns the 1-based column of `offset`, in characters.
+    pub(super) fn column(&self, offset: usize) -> usize {
+        let start = self.starts[self.number(offset) - 1];
+        self.text[start..offset].chars().count() + 1
+    }
+
     /// Returns the line that contains `offset`, including its line ending.
     pub(super) fn line(&self, offset: usize) -> &'t str {
         let number = self.number(offset);

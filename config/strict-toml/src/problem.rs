@@ -8,7 +8,7 @@ use serde::de::{Expected, Unexpected};
 
 use super::{Advice, StrictError, line_index::LineIndex};
 
-/// Maximum number of errors or warnings listed for one file.
+/// Maximum number of errors listed for one file.
 pub const MAX_MESSAGES: usize = 1000;
 
 /// The errors found so far with their byte offsets, and the source of per-key hints.
@@ -81,7 +81,7 @@ pub(super) fn report(problems: Vec<(usize, String)>, text: &str, source_name: &s
 }
 
 /// Escapes control and invisible characters, so that a terminal displays them as text.
-pub(super) fn escape(text: &str) -> String {
+fn escape(text: &str) -> String {
     let escape = |ch: char| match ch {
         '"' | '\'' | '\\' => ch.to_string(),
         _ => ch.escape_debug().to_string(),

@@ -3,7 +3,7 @@
 use toml::Spanned;
 use toml::de::{DeTable, DeValue, Error};
 
-use super::{Advice, file::UNREADABLE, line_index::LineIndex};
+use super::{Advice, characters, line_index::LineIndex};
 
 /// Maximum number of invalid lines to report. A file with more is probably not TOML.
 const MAX_REPORTED: usize = 10;
@@ -15,9 +15,18 @@ pub(super) fn problems(
     errors: &[Error],
     advice: Advice,
 ) -> Vec<(usize, String)> {
-    if let Some(at) = text.find(UNREADABLE) {
-        let message = "invalid character encoding; save the file as UTF-8".to_owned();
-        return vec![(at, message)];
+    if errors.is_empty() {
+        return Vec::new();
+    }
+
+    // Such characters derail the parser, so its own errors would be misleading.
+    let index = LineIndex::new(text);
+    let mut found = Vec::from_iter(characters::find(text));
+    found.dedup_by_key(|(offset, _)| index.number(*offset));
+    if !found.is_empty() {
+        return explain_first(&found, |&(offset, ch)| {
+            (offset, characters::explain(ch, index.column(offset)))
+        });
     }
 
     let mut errors: Vec<_> = errors.iter().map(ParserError::new).collect();
@@ -30,13 +39,15 @@ pub(super) fn problems(
         return vec![(begin, "unclosed list; add the closing ]".to_owned())];
     }
 
-    let index = LineIndex::new(text);
-    let errors = first_on_each_line(&errors, &index);
-    let mut problems = Vec::new();
-    for &ParserError { offset, message } in errors.iter().take(MAX_REPORTED) {
+    explain_first(&first_on_each_line(&errors, &index), |&ParserError { offset, message }| {
         let rest = &text[text.floor_char_boundary(offset)..];
-        problems.push((offset, explain(message, index.line(offset), rest, advice)));
-    }
+        (offset, explain(message, index.line(offset), rest, advice))
+    })
+}
+
+/// Explains the first [`MAX_REPORTED`] errors, each of which is on its own line, and counts the others.
+fn explain_first<E>(errors: &[E], explain: impl Fn(&E) -> (usize, String)) -> Vec<(usize, String)> {
+    let mut problems = Vec::from_iter(errors.iter().take(MAX_REPORTED).map(explain));
 
     let omitted = errors.len().saturating_sub(MAX_REPORTED);
     if omitted > 0
@@ -85,6 +96,10 @@ fn first_on_each_line<'a>(
 /// Rewords a parser error. `rest` is the text from the error position onward.
 fn explain(message: &str, line: &str, rest: &str, advice: Advice) -> String {
     let line = line.trim();
+    if let Some(explanation) = explain_markup(line) {
+        return explanation.into();
+    }
+
     let setting = line.split_once('=').map(|(key, value)| (key.trim(), value.trim()));
     let example = |value: &str| match setting {
         Some((key, _)) if is_key(key) => format!(", e.g. {key} = {value}"),
@@ -131,6 +146,22 @@ fn explain(message: &str, line: &str, rest: &str, advice: Advice) -> String {
     }
 
     message.trim_end_matches(", expected nothing").to_owned()
+}
+
+/// Recognizes text that was copied together with a document, from a web page, a viewer or a terminal.
+fn explain_markup(line: &str) -> Option<&'static str> {
+    if line.starts_with("```") || line.starts_with("~~~") {
+        return Some("Markdown code fence; remove the line");
+    }
+    if line.starts_with(['$', '>']) {
+        return Some("shell prompt or quotation marker; keep only the contents of the file");
+    }
+
+    let after_number = line.trim_start_matches(|ch: char| ch.is_ascii_digit());
+    let is_numbered = after_number.len() < line.len()
+        && (after_number.is_empty() || after_number.starts_with([' ', '\t', ':', '|']))
+        && !after_number.trim_start().starts_with('=');
+    is_numbered.then_some("the line starts with a number; remove any copied line numbers")
 }
 
 fn explain_duplicate(line: &str, key: &str) -> String {

@@ -239,63 +239,67 @@ fn override_errors_use_override_line_numbers() {
     assert!(error.starts_with("o.toml:2: `port`"), "{error}");
 }
 
-fn warnings_of(text: &str) -> Vec<String> {
-    warnings::<Node>(text, "x", |key| (key == "bind").then_some("write port"))
-}
-
 #[test]
-fn ignored_line_is_reported_with_its_toml_form() {
-    for (line, remedy) in [
-        ("My node", "remove it, or start it with #"),
-        ("bind any", "write port"),
-        ("name left # comment", "write name = \"left\" above the first table"),
-        ("Mode: fast;", "write mode = \"fast\" above the first table"),
-        ("on off", "write on = false above the first table"),
-        ("on", "write on = true or false above the first table"),
-        ("rate_bps high", "write rate_bps = … in [[service]]"),
-        ("```service.rate_bps = 5```", "write rate_bps = 5 in [[service]]"),
-        ("service web", "write [[service]]"),
+fn text_that_is_not_toml_is_never_skipped() {
+    let stray = "expected `key = value` or a [table] header; remove the line";
+    for (line, expected) in [
+        ("My node", stray),
+        ("Here’s the file:", stray),
+        ("Here's the file:", stray),
+        ("/etc/holdfast/node.toml", stray),
+        ("on off", stray),
+        ("root@a:~# cat node.toml", stray),
+        ("[root@a ~]# cat node.toml", stray),
+        ("```toml", "Markdown code fence; remove the line"),
+        ("~~~", "Markdown code fence"),
+        ("$ cat node.toml", "shell prompt"),
+        ("> on = true", "shell prompt or quotation marker"),
+        ("     1\ton = true", "the line starts with a number; remove any copied line numbers"),
+        ("     1\t", "the line starts with a number"),
+        ("1: [labels]", "the line starts with a number"),
+        ("1 = one", "strings must be quoted"),
     ] {
-        let text = format!("# comment\n\n{line}\r\nname = 'a'\nport = 1\n");
-        assert!(from_toml::<Node>(&text, "x").is_ok(), "{line}");
-        let expected =
-            format!("x:3: ignored the line \"{line}\", which is not valid TOML; {remedy}");
-        assert_eq!(warnings_of(&text), [expected]);
+        let message = message(&format!("{line}\r\nname = 'a'\nport = 1\n"));
+        assert!(message.starts_with(&format!("node.toml:1: {expected}")), "{line}: {message}");
+        assert_eq!(message.lines().count(), 1, "{message}");
     }
 }
 
 #[test]
-fn all_ignored_input_is_reported_and_valid_toml_is_not() {
-    let valid = "# a\u{200b}\nname = \"\"\"\n```\n\u{200b}\"\"\"\nport = 1\n";
-    assert_eq!(warnings_of(valid), [""; 0]);
-    let warnings =
-        warnings_of(&format!("Title\r~~~\r{valid}~~~ on = true\non\u{200b} = true\0\n\0\0"));
-    let lines: Vec<_> = warnings.iter().filter_map(|warning| warning.split(':').nth(1)).collect();
-    assert_eq!(lines, ["1", "2", "8", "9", "10"]);
-    assert!(warnings[3].ends_with("character in column 3; remove it"), "{warnings:?}");
+fn misleading_characters_are_named() {
+    for (line, expected) in [
+        ("name = “a”", "typographic quotation mark (U+201C) in column 8; use straight quotes"),
+        ("name = \"ä”", "typographic quotation mark (U+201D) in column 10"),
+        ("name = 'a’", "typographic quotation mark (U+2019) in column 10"),
+        ("service = [\"a”]", "typographic quotation mark (U+201D) in column 14"),
+        (
+            "name\u{a0}= 'a'",
+            "no-break or other special space (U+00A0) in column 5; use an ordinary",
+        ),
+        ("na\u{200b}me = 'a'", "invisible character (U+200B) in column 3; remove it"),
+        ("\u{feff}name = 'a'", "invisible character (U+FEFF) in column 1"),
+        ("name = 'a' # \x1b[0m", "control character (U+001B) in column 14; remove it"),
+        ("# note\rname = 'a'\r", "carriage return without a line feed; save the file with LF"),
+    ] {
+        let message = message(&format!("port = 1\n{line}\n"));
+        assert!(message.starts_with(&format!("node.toml:2: {expected}")), "{line}: {message}");
+        assert_eq!(message.lines().count(), 1, "{message}");
+    }
 }
 
 #[test]
-fn warnings_are_short_printable_and_free_of_secrets() {
-    let long = "é".repeat(100_000);
+fn strings_and_comments_may_contain_any_printable_character() {
+    let name = "“a”\u{a0}\u{200b}";
     let text =
-        format!("name \x1bc\u{9b}\u{202e}\nname {long}\nSecret hunter\n```auth_pass='hunter'");
-    let warnings = warnings_of(&text);
-    assert_eq!(warnings.len(), 4);
-    assert!(warnings[0].contains(r"name \u{1b}c\u{9b}\u{202e}"), "{warnings:?}");
-    for warning in warnings {
-        assert!(warning.len() < 300 && !warning.contains(char::is_control), "{warning}");
-        assert!(!warning.contains("hunter"), "{warning}");
-    }
+        format!("# {name}\nname = \"{name}\"\nport = 1\n[labels]\nx = \'\'\'\n```\n\'\'\'\n");
+    let node: Node = from_toml(&text, "x").unwrap();
+    assert_eq!((node.name.as_str(), node.labels["x"].as_str()), (name, "```\n"));
+    assert_eq!(message(&format!("{text}y = ")), "node.toml:8: missing value after =");
 }
 
 #[test]
 fn number_of_messages_is_bounded() {
-    let warnings = warnings_of(&"title\n".repeat(MAX_MESSAGES + 500));
-    assert_eq!(
-        warnings[MAX_MESSAGES..],
-        ["x:1001: ignored input on 500 more lines, up to line 1500"]
-    );
+    assert!(message(&"a = “b”\n".repeat(500)).ends_with("; 490 more lines have errors"));
     let keys: String = (0..2 * MAX_MESSAGES).map(|number| format!("k{number} = 1\n")).collect();
     let problems = from_toml::<Node>(&keys, "x").unwrap_err().problems;
     assert_eq!(problems.len(), MAX_MESSAGES + 1);
@@ -306,7 +310,7 @@ fn number_of_messages_is_bounded() {
 #[test]
 fn long_lines_and_many_lines_are_read() {
     for item in ["\r", "'' ", "\\\"", "\\\"”", "\0"] {
-        assert!(!clean(&format!("a = {}", item.repeat(500_000))).text.is_empty());
+        assert!(message(&format!("a = {}", item.repeat(500_000))).starts_with("node.toml:1: "));
     }
     let text = format!("name = 'a'\nport = 1\n{}", "[[service]]\n".repeat(100_000));
     let (_, lines) = from_toml_with::<Node>(&text, "x", |_| None).unwrap();

@@ -27,11 +27,8 @@ use crate::{
 
 /// Loads the configuration with its content directories and certificates, and prints a summary.
 pub fn check(args: &CheckArgs) -> anyhow::Result<ExitCode> {
-    let mut ignored = Vec::new();
     if config::witness::is_witness_file(&args.config) && !(args.json || args.manifest) {
-        let witness = config::witness::load(&args.config, &mut ignored);
-        warnings::print(&ignored);
-        let witness = witness.context("invalid configuration")?;
+        let witness = config::witness::load(&args.config).context("invalid configuration")?;
         writeln!(
             io::stdout(),
             "witness {} of cluster {} at {}",
@@ -41,8 +38,9 @@ pub fn check(args: &CheckArgs) -> anyhow::Result<ExitCode> {
         )?;
         return Ok(ExitCode::SUCCESS);
     }
-    let config = config::load_strict(&args.config, &mut ignored);
-    warnings::print(&ignored);
+    let mut remarks = Vec::new();
+    let config = config::load_strict(&args.config, &mut remarks);
+    warnings::print(&remarks);
     let config = config.context("invalid configuration")?;
     let content = content_loader::load(&config.content_roots, |left_out| eprintln!("{left_out}"))?;
     crate::run::check_commands::verify(&config)?;

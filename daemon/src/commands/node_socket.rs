@@ -145,8 +145,6 @@ mod tests {
         assert_eq!(found(named).unwrap(), Path::new("/run/holdfast/left.sock"));
         let relative = format!("{named}[admin]\nsocket = \"left.sock\"\n");
         assert_eq!(found(&relative).unwrap(), directory.path().join("left.sock"));
-        let titled = format!("encryption none\n{named}");
-        assert_eq!(found(&titled).unwrap(), Path::new("/run/holdfast/left.sock"));
         assert!(found("[node]\n").unwrap_err().contains("node.name"));
         assert!(found("[node\n").unwrap_err().contains("invalid TOML: line:1: "));
         fs::remove_file(&file).unwrap();

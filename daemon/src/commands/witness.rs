@@ -28,13 +28,9 @@ const RELOAD_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs a witness until SIGTERM or SIGINT.
 pub fn witness(args: &WitnessArgs) -> anyhow::Result<ExitCode> {
-    let mut ignored = Vec::new();
-    let config = witness::load(&args.config, &mut ignored)
-        .inspect_err(|_| warnings::print(&ignored))
-        .context("invalid configuration")?;
+    let config = witness::load(&args.config).context("invalid configuration")?;
     let mut signals = Signals::catch()?;
     let log = install_log(&config.log, args.log_level.as_deref())?;
-    warnings::log(&ignored);
 
     let cluster = (config.cluster.as_str(), &config.secret);
     let setup = register::setup(&config.raft, cluster, incarnation()?.0, args.init)?;
@@ -77,7 +73,7 @@ fn apply_file(
     addresses: &Addresses,
 ) -> ReloadParts {
     let mut parts = ReloadParts::default();
-    match witness::load(file, &mut parts.warnings) {
+    match witness::load(file) {
         Ok(new) => {
             log.change_level(&new.log, &mut parts);
 
@@ -95,7 +91,6 @@ fn apply_file(
     }
 
     warnings::log(&parts.failed);
-    warnings::log(&parts.warnings);
     parts
 }
 
@@ -112,7 +107,7 @@ fn socket_path(config: &WitnessConfig) -> io::Result<(File, PathBuf)> {
 /// # Errors
 /// Fails if the file is invalid, if the witness does not respond, or if it cannot apply a change.
 pub fn reload(file: &Path) -> anyhow::Result<ExitCode> {
-    let config = witness::load(file, &mut Vec::new()).context("invalid configuration")?;
+    let config = witness::load(file).context("invalid configuration")?;
     let request = || -> anyhow::Result<ReloadParts> {
         let (_directory, path) = socket_path(&config)?;
         let (mut stream, mut response) = (UnixStream::connect(path)?, Vec::new());

@@ -127,11 +127,11 @@ enum End {
 
 /// Runs one incarnation of the node.
 fn serve(args: &RunArgs, resumed: Option<&Start>, signals: &mut Signals) -> anyhow::Result<End> {
-    let mut ignored = Vec::new();
-    let (began, config) = load_config(&args.config, resumed, &mut ignored)?;
+    let mut remarks = Vec::new();
+    let (began, config) = load_config(&args.config, resumed, &mut remarks)?;
     let log = Arc::new(logging::install(&config.log, args.log_level.as_deref())?);
     process::abort_on_panic();
-    warnings::log(&ignored);
+    warnings::log(&remarks);
 
     // Bind the socket first, so that a second instance of this node exits before it touches a device. Requests queue up
     // until the node is ready to respond.
@@ -199,14 +199,13 @@ fn serve(args: &RunArgs, resumed: Option<&Start>, signals: &mut Signals) -> anyh
 fn load_config(
     file: &Path,
     resumed: Option<&Start>,
-    ignored: &mut Vec<String>,
+    remarks: &mut Vec<String>,
 ) -> anyhow::Result<(Start, NodeConfig)> {
     let loaded = match resumed {
-        Some(start) => start.parse(file, ignored).map(|config| (start.clone(), config)),
-        None => Start::from_file(file, ignored),
+        Some(start) => start.parse(file, remarks).map(|config| (start.clone(), config)),
+        None => Start::from_file(file, remarks),
     };
-    // Without a valid configuration there is no log, so the warnings are printed.
-    loaded.inspect_err(|_| warnings::print(ignored)).context("invalid configuration")
+    loaded.context("invalid configuration")
 }
 
 /// Records the admin socket of a supervised node, so that it is found even after `file` changes.

@@ -90,15 +90,17 @@ fn reloading_services_and_files_keeps_all_connections() {
 }
 
 #[test]
-fn reload_reports_ignored_lines() {
+fn reload_rejects_a_line_that_is_not_toml() {
     let lab = Lab::up().with_slow_detection();
     lab.run(&["start"]);
     let path = lab.file("a.toml");
-    let titled = format!("encryption none\n{}", std::fs::read_to_string(&path).unwrap());
-    for (more, expected) in [("", 0), ("\n[unknown]\n", 1)] {
-        std::fs::write(&path, titled.clone() + more).unwrap();
-        let (code, text) = reload(&lab, "a");
-        assert_eq!(code, Some(expected), "{text}");
-        assert!(text.contains("a.toml:1: ignored the line \"encryption none\""), "{text}");
-    }
+    let original = std::fs::read_to_string(&path).unwrap();
+
+    std::fs::write(&path, format!("encryption none\n{original}")).unwrap();
+    let (code, text) = reload(&lab, "a");
+    assert_eq!(code, Some(1), "{text}");
+    assert!(text.contains("a.toml:1: expected `key = value`"), "{text}");
+
+    std::fs::write(&path, original).unwrap();
+    assert_eq!(reload(&lab, "a").0, Some(0));
 }

@@ -12,7 +12,7 @@ fn stored(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/stored").join(name)
 }
 
-/// Loads a node's file, of which no line may be ignored.
+/// Loads a node's file, which must not cause a warning.
 fn load(name: &str) -> NodeConfig {
     let mut warnings = Vec::new();
     let config = config::load_strict(&stored(name), &mut warnings).unwrap();
@@ -166,9 +166,7 @@ fn witness_files_open() {
         ("0.6.0", "holdfast", of_init),
         ("0.7.0", "holdfast", of_init),
     ] {
-        let (path, mut warnings) = (stored(&format!("{release}/witness.toml")), Vec::new());
-        let witness = config::witness::load(&path, &mut warnings).unwrap();
-        assert!(warnings.is_empty(), "{release}: {warnings:?}");
+        let witness = config::witness::load(&stored(&format!("{release}/witness.toml"))).unwrap();
         assert_eq!(witness.cluster, cluster, "{release}");
         assert_eq!(describe_voter(&witness.raft), voter, "{release}");
     }

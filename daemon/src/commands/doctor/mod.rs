@@ -35,9 +35,9 @@ use finding::{Finding, Report, Severity};
 
 /// Checks the machine, including the requirements of the configuration if one is given.
 pub fn doctor(args: &DoctorArgs) -> anyhow::Result<ExitCode> {
-    let mut ignored = Vec::new();
-    let config = args.config.as_ref().map(|path| config::load(path, &mut ignored)).transpose();
-    crate::output::warnings::print(&ignored);
+    let mut remarks = Vec::new();
+    let config = args.config.as_ref().map(|path| config::load(path, &mut remarks)).transpose();
+    crate::output::warnings::print(&remarks);
     let config = config.context("invalid configuration")?;
     let system = System::default();
     let mut report = Report::default();
