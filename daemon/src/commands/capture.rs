@@ -69,7 +69,7 @@ pub fn capture(args: &CaptureArgs) -> anyhow::Result<ExitCode> {
     if file.out.is_none() {
         outcome.as_ref().map_err(status::failure)?;
     }
-    let Contents { packets, lost } = file.contents;
+    let Contents { packets, lost, .. } = file.contents;
     eprintln!(
         "{} packets, {} in {:.1} s; {} more dropped because the capture buffer was full",
         text::count(packets),
@@ -105,7 +105,7 @@ impl BlockWriter<'_> {
             None => self.out.insert(Box::new(controlplane::private_file::create(self.path)?)),
         };
         self.partial.extend_from_slice(chunk);
-        let complete_len = self.contents.add(&self.partial);
+        let complete_len = self.contents.add(&self.partial).map_err(io::Error::other)?;
         out.write_all(&self.partial[..complete_len])?;
         out.flush()?;
         self.bytes += complete_len as u64;
@@ -123,10 +123,10 @@ mod tests {
     fn file_contains_only_complete_blocks() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("out.pcapng");
-        let mut sent = Vec::new();
-        pcapng::header(&mut sent, "eth1", "", 100);
-        let head = sent.len();
-        pcapng::statistics(&mut sent, std::time::Duration::ZERO, 5);
+        let mut node = pcapng::start([("eth1", "")], 100).unwrap();
+        let head = node.get_ref().len();
+        node.write_pcapng_block(pcapng::statistics(std::time::Duration::ZERO, 5)).unwrap();
+        let sent = node.into_inner();
         let mut file = BlockWriter {
             path: &path,
             out: None,
@@ -140,7 +140,7 @@ mod tests {
             file.write(&[*byte]).unwrap();
             let len = std::fs::read(&path).unwrap().len();
             assert!(index + 1 < head || len >= head);
-            assert!(len != index + 1 || Contents::default().add(&sent[..len]) == len);
+            assert!(len != index + 1 || Contents::default().add(&sent[..len]).unwrap() == len);
         }
         assert_eq!(std::fs::read(&path).unwrap(), sent);
         assert_eq!((file.contents.lost, file.bytes), (5, sent.len() as u64));

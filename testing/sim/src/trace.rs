@@ -4,13 +4,15 @@ use std::fmt::Display;
 use std::fs::File;
 use std::io::{BufWriter, Write};
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::Context;
 use engine::digest::Digest;
+use pcap_file::pcap::{PcapHeader, PcapPacket, PcapTsResolution, PcapWriter};
 
 use crate::check::segment::Segment;
 use crate::net::{Direction, Station};
-use crate::time::{MS, S};
+use crate::time::MS;
 use crate::wire::{ICMP, ICMPV6, Packet, UDP};
 
 /// The label for control plane datagrams in the trace.
@@ -18,8 +20,6 @@ const HEARTBEAT: &str = "heartbeat";
 /// ICMPv6 message types (RFC 4861).
 const NEIGHBOR_SOLICITATION: u8 = 135;
 const NEIGHBOR_ADVERTISEMENT: u8 = 136;
-/// Maximum frame length in a packet capture.
-const SNAPLEN: u32 = 65_535;
 
 /// The trace of a world.
 #[derive(Debug, Default)]
@@ -157,20 +157,17 @@ impl Recording {
     pub fn write_pcap(&self, path: &Path) -> anyhow::Result<()> {
         let file =
             File::create(path).with_context(|| format!("cannot write {}", path.display()))?;
-        let mut file = BufWriter::new(file);
-        // The file header: magic number for nanoseconds, version 2.4, no time zone, snapshot length, Ethernet.
-        for word in [0xa1b2_3c4d_u32, 4 << 16 | 2, 0, 0, SNAPLEN, 1] {
-            file.write_all(&word.to_le_bytes())?;
-        }
+        let header =
+            PcapHeader { ts_resolution: PcapTsResolution::NanoSecond, ..Default::default() };
+        let mut writer = PcapWriter::with_header(BufWriter::new(file), header)?;
+
         for (now_ns, bytes) in &self.frames {
-            let len = bytes.len() as u32;
-            for word in [(now_ns / S) as u32, (now_ns % S) as u32, len, len] {
-                file.write_all(&word.to_le_bytes())?;
-            }
-            file.write_all(bytes)?;
+            // A GSO segment can be longer than the snapshot length.
+            let captured = &bytes[..bytes.len().min(header.snaplen as usize)];
+            let time = Duration::from_nanos(*now_ns);
+            writer.write_packet(&PcapPacket::new(time, bytes.len() as u32, captured)?)?;
         }
-        file.flush()?;
-        Ok(())
+        Ok(writer.into_inner().flush()?)
     }
 
     /// Returns the last lines of the trace, excluding heartbeats.

@@ -17,10 +17,11 @@ use admin::{
 };
 use config::NodeConfig;
 use engine::settings::ServiceSettings;
+use pcap_file::pcapng::PcapNgWriteError;
 use tokio::sync::mpsc::{self, error::TrySendError};
-use tracing::info;
+use tracing::{info, warn};
 use worker::{
-    Clock, Counter, MonotonicClock, Query, WakingSender,
+    Clock, MonotonicClock, Query, WakingSender,
     capture::{
         self, CaptureConfig, Captured, Direction, Reader,
         condition::{self, Condition, Side},
@@ -92,17 +93,22 @@ impl Captures {
             send_query(worker, |reply| Query::Capture(Some(Box::new(tap)), reply))?;
             taps.readers.push(reader);
         }
-        let mut file = Vec::new();
-        pcapng::header(&mut file, &config.node.lan.device, "service LAN", request.snaplen);
-        for network in &config.node.networks {
-            pcapng::interface(&mut file, &network.name, &network.device, request.snaplen);
-        }
+
+        let lan = (config.node.lan.device.as_str(), "service LAN");
+        let networks =
+            config.node.networks.iter().map(|network| (&*network.name, &*network.device));
+        let file = pcapng::start([lan].into_iter().chain(networks), request.snaplen)
+            .map_err(|error| Unavailable(format!("cannot start the capture file: {error}")))?;
 
         let (chunks, stream) = mpsc::channel(MAX_QUEUED_CHUNKS);
         let recording = Recording::new(request, taps, clock, file);
         thread::Builder::new()
             .name("capture".into())
-            .spawn(move || recording.run(&chunks))
+            .spawn(move || {
+                if let Err(error) = recording.run(&chunks) {
+                    warn!("packet capture aborted: {error}");
+                }
+            })
             .map_err(|error| Unavailable(format!("cannot start the capture thread: {error}")))?;
         info!("packet capture started");
         Ok(CaptureStream(stream))
@@ -133,54 +139,71 @@ struct Recording {
     origin: Duration,
     /// Frames that have not been written to the file yet.
     pending: Vec<Captured>,
-    /// File data that has not been sent to the client yet.
-    chunk: Vec<u8>,
+    /// Its buffer has the data that has not been sent to the client yet.
+    file: pcapng::Writer,
     written: u64,
     packets: u64,
     lost: u64,
 }
 
 impl Recording {
-    fn new(request: CaptureRequest, taps: Taps, mut clock: MonotonicClock, chunk: Vec<u8>) -> Self {
+    fn new(
+        request: CaptureRequest,
+        taps: Taps,
+        mut clock: MonotonicClock,
+        file: pcapng::Writer,
+    ) -> Self {
         let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let origin = since_epoch.saturating_sub(Duration::from_nanos(clock.now_ns()));
-        let (pending, written) = (Vec::new(), chunk.len() as u64);
-        Self { request, taps, clock, origin, pending, chunk, written, packets: 0, lost: 0 }
+        let written = file.get_ref().len() as u64;
+        Self {
+            request,
+            taps,
+            clock,
+            origin,
+            pending: Vec::new(),
+            file,
+            written,
+            packets: 0,
+            lost: 0,
+        }
     }
 
-    fn run(mut self, chunks: &mpsc::Sender<Vec<u8>>) {
+    fn run(mut self, chunks: &mpsc::Sender<Vec<u8>>) -> Result<(), PcapNgWriteError> {
         let deadline_ns = self.clock.now_ns().saturating_add(self.request.seconds * 1_000_000_000);
         let (mut before_ns, mut is_full) = (0, false);
         while !is_full && self.clock.now_ns() < deadline_ns {
-            if !self.chunk.is_empty() {
-                match chunks.try_send(std::mem::take(&mut self.chunk)) {
+            let unsent = self.file.get_mut();
+            if !unsent.is_empty() {
+                match chunks.try_send(std::mem::take(unsent)) {
                     Ok(()) => {}
-                    Err(TrySendError::Full(chunk)) => self.chunk = chunk,
-                    Err(TrySendError::Closed(_)) => return,
+                    Err(TrySendError::Full(chunk)) => *unsent = chunk,
+                    Err(TrySendError::Closed(_)) => return Ok(()),
                 }
             }
             if chunks.is_closed() {
-                return;
+                return Ok(());
             }
-            if self.chunk.is_empty() {
+            if unsent.is_empty() {
                 let now_ns = self.clock.now_ns();
                 self.collect();
                 // Write only up to the previous poll, because workers may still add frames that belong before later
                 // ones.
-                is_full = !self.write(before_ns);
+                is_full = !self.write(before_ns)?;
                 before_ns = now_ns;
             }
             thread::sleep(POLL_INTERVAL);
         }
         if !is_full {
             self.collect();
-            self.write(u64::MAX);
+            self.write(u64::MAX)?;
         }
-        self.write_lost_count(true);
-        let Self { taps, chunk, .. } = self;
+        self.write_lost_count(true)?;
+        let Self { taps, file, .. } = self;
         drop(taps);
         // The client may be slow or may have disconnected.
-        let _gone = chunks.blocking_send(chunk);
+        let _gone = chunks.blocking_send(file.into_inner());
+        Ok(())
     }
 
     /// Drains the frames that the workers have copied into their rings.
@@ -200,48 +223,35 @@ impl Recording {
     }
 
     /// Writes the frames up to `until_ns` in timestamp order. Returns false once the file has reached its limit.
-    fn write(&mut self, until_ns: u64) -> bool {
+    fn write(&mut self, until_ns: u64) -> Result<bool, PcapNgWriteError> {
         self.pending.sort_by_key(|frame| frame.time_ns);
         let count = self.pending.partition_point(|frame| frame.time_ns <= until_ns);
         for frame in self.pending.drain(..count) {
-            let start_len = self.chunk.len();
-            let packet = pcapng::Packet {
-                interface: frame.network.into(),
-                time: self.origin + Duration::from_nanos(frame.time_ns),
-                outbound: frame.direction == Direction::Sent,
-                wire_len: frame.wire_len,
-                bytes: &frame.bytes,
-                comment: frame.dropped.map(comment),
-            };
-            pcapng::packet(&mut self.chunk, &packet);
-            let written = self.written + (self.chunk.len() - start_len) as u64;
+            let start_len = self.file.get_ref().len();
+            let block_len = self.file.write_pcapng_block(pcapng::packet(&frame, self.origin))?;
+            let written = self.written + block_len as u64;
             let is_last = self.request.max_packets.is_some_and(|max| self.packets >= max);
             if is_last || written > self.request.max_bytes - LAST_BLOCK_BYTES {
-                self.chunk.truncate(start_len);
-                return false;
+                self.file.get_mut().truncate(start_len);
+                return Ok(false);
             }
             self.written = written;
             self.packets += 1;
         }
-        self.write_lost_count(false);
-        true
+        self.write_lost_count(false)?;
+        Ok(true)
     }
 
     /// Writes the number of frames lost to full rings, if it has changed or `force` is set.
-    fn write_lost_count(&mut self, force: bool) {
+    fn write_lost_count(&mut self, force: bool) -> Result<(), PcapNgWriteError> {
         let lost = self.taps.readers.iter().map(Reader::lost).sum();
         if force || lost != self.lost {
             self.lost = lost;
-            let start_len = self.chunk.len();
             let now = self.origin + Duration::from_nanos(self.clock.now_ns());
-            pcapng::statistics(&mut self.chunk, now, lost);
-            self.written += (self.chunk.len() - start_len) as u64;
+            self.written += self.file.write_pcapng_block(pcapng::statistics(now, lost))? as u64;
         }
+        Ok(())
     }
-}
-
-fn comment(reason: Counter) -> String {
-    format!("Dropped ({}): {}", reason.name(), reason.about())
 }
 
 /// Translates a connection filter into a condition on packets. `src` and `sport` refer to the
