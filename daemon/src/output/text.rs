@@ -1,45 +1,38 @@
 //! Formatting of tables and numbers for human-readable output.
 
-use std::fmt::Write;
+use std::time::{Duration, UNIX_EPOCH};
 
+use comfy_table::{ColumnConstraint, Row, Width, presets};
 pub use config::printable;
 
-/// Maximum column width. A longer cell overflows its column instead of widening every other row.
-const MAX_COLUMN_WIDTH: usize = 256;
+/// Maximum column width, including the gap. A longer cell is wrapped instead of widening every other row.
+const MAX_COLUMN_WIDTH: u16 = 1024;
+/// The last time that RFC 3339 can represent, at the end of the year 9999.
+const MAX_UNIX_MS: u64 = 253_402_300_799_999;
 
 /// A text table in which each column is as wide as its widest cell.
 #[derive(Debug, Default)]
-pub struct Table {
-    rows: Vec<Vec<String>>,
-}
+pub struct Table(comfy_table::Table);
 
 impl Table {
     pub fn with_headings(headings: &[&str]) -> Self {
-        Self { rows: vec![headings.iter().map(ToString::to_string).collect()] }
+        let mut table = Self::default();
+        table.0.set_header(headings);
+        table
     }
 
     pub fn row(&mut self, cells: impl IntoIterator<Item = String>) {
-        self.rows.push(cells.into_iter().collect());
+        self.0.add_row(Row::from(cells));
     }
 
     /// Renders the table. Each line is indented by `indent` spaces and ends with a newline.
-    pub fn render(&self, indent: usize) -> String {
-        let columns = self.rows.iter().map(Vec::len).max().unwrap_or(0);
-        let width = |column: usize| {
-            let cells = self.rows.iter().filter_map(|row| row.get(column));
-            cells.map(|cell| cell.chars().count()).max().unwrap_or(0).min(MAX_COLUMN_WIDTH)
-        };
-        let widths: Vec<usize> = (0..columns).map(width).collect();
-        let mut text = String::new();
-        for row in &self.rows {
-            let mut line = " ".repeat(indent);
-            for (cell, width) in row.iter().zip(&widths) {
-                let _ = write!(line, "{cell:width$}  ");
-            }
-            text.push_str(line.trim_end());
-            text.push('\n');
+    pub fn render(mut self, indent: usize) -> String {
+        self.0.load_style(presets::NOTHING);
+        for column in self.0.column_iter_mut() {
+            column.set_padding((0, 2));
+            column.set_constraint(ColumnConstraint::UpperBoundary(Width::Fixed(MAX_COLUMN_WIDTH)));
         }
-        text
+        self.0.lines().map(|line| format!("{:indent$}{}\n", "", line.trim_end())).collect()
     }
 }
 
@@ -103,20 +96,8 @@ pub fn duration_us(us: u64) -> String {
 
 /// Formats a Unix time in milliseconds as an RFC 3339 timestamp in UTC.
 pub fn utc_ms(unix_ms: u64) -> String {
-    const DAYS_IN_400_YEARS: u64 = 146_097;
-    let (days, ms) = (unix_ms / 86_400_000, unix_ms % 86_400_000);
-    // Count years from March, so that the leap day is the last day of the year.
-    let days = days + 719_468;
-    let (era, day) = (days / DAYS_IN_400_YEARS, days % DAYS_IN_400_YEARS);
-    let year = (day - day / 1_460 + day / 36_524 - day / 146_096) / 365;
-    let day = day - (365 * year + year / 4 - year / 100);
-    let month = (5 * day + 2) / 153;
-    let day = day - (153 * month + 2) / 5 + 1;
-    let month = if month < 10 { month + 3 } else { month - 9 };
-    let year = era * 400 + year + u64::from(month <= 2);
-    let (hour, minute) = (ms / 3_600_000, ms / 60_000 % 60);
-    let (second, ms) = (ms / 1000 % 60, ms % 1000);
-    format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{ms:03}Z")
+    let time = UNIX_EPOCH + Duration::from_millis(unix_ms.min(MAX_UNIX_MS));
+    humantime::format_rfc3339_millis(time).to_string()
 }
 
 /// Quotes `text` as one word of a shell command, if necessary.
@@ -162,19 +143,21 @@ mod tests {
     }
 
     #[test]
-    fn dates_handle_leap_years() {
+    fn dates_have_milliseconds_and_end_with_the_year_9999() {
         assert_eq!(utc_ms(0), "1970-01-01T00:00:00.000Z");
-        assert_eq!(utc_ms(951_782_400_000), "2000-02-29T00:00:00.000Z");
         assert_eq!(utc_ms(1_709_251_199_999), "2024-02-29T23:59:59.999Z");
-        assert_eq!(utc_ms(1_709_251_200_000), "2024-03-01T00:00:00.000Z");
-        assert_eq!(utc_ms(4_107_542_400_000), "2100-03-01T00:00:00.000Z");
+        // RFC 5280 4.1.2.5: a certificate that never expires.
+        assert_eq!(utc_ms(253_402_300_799_000), "9999-12-31T23:59:59.000Z");
+        assert_eq!(utc_ms(u64::MAX), "9999-12-31T23:59:59.999Z");
     }
 
     #[test]
-    fn very_long_cell_overflows_its_column() {
+    fn very_long_cell_is_wrapped() {
         let mut table = Table::with_headings(&["a", "b"]);
         table.row(["x".repeat(70_000), "y".into()]);
-        assert_eq!(table.render(0).lines().next().unwrap().len(), MAX_COLUMN_WIDTH + 3);
+        let text = table.render(0);
+        assert_eq!(text.lines().next().unwrap().len(), usize::from(MAX_COLUMN_WIDTH) + 1);
+        assert_eq!(text.matches('x').count(), 70_000);
     }
 
     #[test]

@@ -2,6 +2,8 @@
 
 use std::fmt::Write as _;
 
+use comfy_table::{CellAlignment, presets};
+
 /// A table whose first column labels the rows. The other columns hold formatted numbers and are right-aligned.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Table {
@@ -39,24 +41,15 @@ impl Table {
 
     /// Renders the table as text with aligned columns.
     pub fn to_text(&self) -> String {
-        let lines = || std::iter::once(&self.header).chain(&self.rows);
-        let widths: Vec<usize> = (0..self.header.len())
-            .map(|at| lines().map(|row| row[at].chars().count()).max().unwrap_or(0))
-            .collect();
-        let mut text = String::new();
-        for row in lines() {
-            let mut line = String::new();
-            for (at, (cell, width)) in row.iter().zip(&widths).enumerate() {
-                if at == 0 {
-                    let _ = write!(line, "{cell:width$}");
-                } else {
-                    let _ = write!(line, "  {cell:>width$}");
-                }
+        let mut table = comfy_table::Table::new();
+        table.load_style(presets::NOTHING).set_header(&self.header).add_rows(&self.rows);
+        for column in table.column_iter_mut() {
+            column.set_padding((0, 2));
+            if column.index > 0 {
+                column.set_cell_alignment(CellAlignment::Right);
             }
-            text.push_str(line.trim_end());
-            text.push('\n');
         }
-        text
+        table.trim_fmt() + "\n"
     }
 
     /// Renders the table as an HTML `<table>`.
