@@ -137,31 +137,6 @@ impl Identity {
 }
 
 #[cfg(test)]
-impl Identity {
-    /// Returns an identity with a minimal configuration, for tests.
-    pub(crate) fn sample<'a>(
-        name: &str,
-        incarnation: u64,
-        peers: impl IntoIterator<Item = &'a str>,
-    ) -> Identity {
-        let name_of = |name: &str| NodeName::new(name).unwrap();
-        Identity {
-            name: name_of(name),
-            incarnation: Incarnation(incarnation),
-            peers: peers.into_iter().map(name_of).collect(),
-            keys: KeyRing::single("lab", b"secret"),
-            config: Manifest::new("shards = 4\n"),
-            content: Manifest::new(""),
-            source: None,
-            log_version: 1,
-            link_version: 1,
-            snapshot_version: 1,
-            workers: 1,
-        }
-    }
-}
-
-#[cfg(test)]
 mod tests {
     use super::*;
 

@@ -23,8 +23,8 @@ SWITCH = (
 )
 # The Cargo arguments for the test programs that a mutant's `test` can name.
 TESTS = [
-    "--lib -p controlplane -p quorum -p replication",
-    "--test pair --test voters -p quorum -p worker",
+    "--lib -p quorum -p replication",
+    "--test cluster --test pair --test voters -p controlplane -p quorum -p worker",
 ]
 FAILURE = re.compile(r"^seed (.+?) fails after [^:]*: (.*)", re.MULTILINE)
 

@@ -26,7 +26,7 @@ build_tests() {
 build_product_tests() { build_tests product --workspace "${TOOL_PACKAGES[@]/#/--exclude=}" --tests; }
 build_tool_tests() { build_tests tools "${TOOL_PACKAGES[@]/#/--package=}" --tests; }
 # These binaries call `random::seeds`, which selects only some seeds by default.
-build_seeded_tests() { build_tests seeded --workspace --test pair --test voters; }
+build_seeded_tests() { build_tests seeded --workspace --test cluster --test pair --test voters; }
 # build_e2e PROGRAM…
 build_e2e() { build_tests e2e --workspace --test e2e "${@/#/--bin=}"; }
 

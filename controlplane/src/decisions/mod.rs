@@ -15,8 +15,6 @@
 
 mod client_trust;
 mod disk;
-#[cfg(test)]
-mod tests;
 
 use std::sync::Arc;
 

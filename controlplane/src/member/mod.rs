@@ -62,8 +62,6 @@ mod promotion;
 mod proposer;
 mod protection;
 mod quarantine;
-#[cfg(test)]
-mod quorum_tests;
 mod rival;
 mod routing;
 mod rules;
@@ -74,8 +72,6 @@ mod status;
 mod successor;
 mod switchover;
 mod tenure;
-#[cfg(test)]
-pub mod tests;
 mod timing;
 mod uplink;
 mod vip_probe;

@@ -27,8 +27,6 @@
 pub(crate) mod codec;
 mod heartbeat;
 #[cfg(test)]
-mod last_release_tests;
-#[cfg(test)]
 mod tests;
 
 use arrayvec::ArrayVec;

@@ -179,3 +179,22 @@ impl fmt::Debug for KeyGenerator {
         f.write_str("KeyGenerator(hidden)")
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn debug_output_does_not_depend_on_the_seed() {
+        let peer = PeerIndex::all().next().unwrap();
+        let theirs = PublicKey::from(&StaticSecret::from([2; 32])).to_bytes();
+        let debug = |seed| {
+            let mut exchanges = Exchanges::new(true);
+            exchanges.seed(&[seed; 32]);
+            exchanges.receive(peer, Incarnation(2), KeyExchange::PublicKey(theirs));
+            assert!(exchanges.secrets()[peer.as_usize()].is_some());
+            format!("{exchanges:?}")
+        };
+        assert_eq!(debug(7), debug(8));
+    }
+}

@@ -107,7 +107,9 @@ impl History {
         !self.runs_file && self.file_generation <= self.generation
     }
 
-    pub(super) fn version(&self) -> Version {
+    /// Returns the version that the node reports to its peers.
+    #[must_use]
+    pub fn version(&self) -> Version {
         Version { generation: self.generation, is_edit: self.edit.is_some() }
     }
 
@@ -133,7 +135,7 @@ impl History {
     }
 
     /// Assigns the running configuration its generation. `shared` is the highest one that a peer reports for it.
-    pub(super) fn settle(&mut self, shared: Option<u64>, holds_service: bool) {
+    pub fn settle(&mut self, shared: Option<u64>, holds_service: bool) {
         if let Some(shared) = shared.filter(|shared| *shared >= self.generation) {
             (self.generation, self.edit) = (shared, None);
         } else if let Some(edit) = self.edit.take_if(|_| holds_service) {
@@ -157,5 +159,17 @@ impl History {
     /// Returns the values whose change must be stored. The source changes only along with them.
     pub(super) fn key(&self) -> ([u64; 3], bool) {
         ([self.generation, self.file_digest, self.file_generation], self.newer_source.is_some())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn different_file_on_a_rebuilt_machine_counts_as_outdated() {
+        let mut history = History::default().at_start(FileStamp { digest: 7, changed_ms: 900 });
+        history.follow(Some(500));
+        assert!(history.is_file_outdated());
     }
 }

@@ -27,8 +27,6 @@ mod outcome;
 mod progress;
 mod stage;
 mod status;
-#[cfg(test)]
-mod tests;
 mod turns;
 
 use std::sync::Arc;
