@@ -3,7 +3,7 @@
 #
 # The speed of a shared machine changes within seconds, so a ratio is meaningful only if its sides are measured back to
 # back. All but the extra comparisons relax this to save time: they share their runs, and each stage starts once per
-# round. comparisons.jq computes one ratio per round.
+# round. holdfast-perf computes one ratio per round.
 
 # A side is a measurement from measures.sh. MEASUREMENT:VALUE selects one of the additional values that it reports.
 # A comparison has one baseline, or two of which the better one counts. With "-", the subject is a percentage and the
@@ -153,15 +153,14 @@ extra_schedule() {
 
 # run_comparisons ROUND NAME…: measures all sides of these comparisons once.
 run_comparisons() {
-    local users comparison shared_with name stage description
+    local users name stage description
     # A single node waits for ten detection timeouts before it serves, which would separate the sides by 2 s. A short
     # timeout is safe here, because a node without a backup is not quarantined after a stall.
     # shellcheck disable=SC2034 # serve_over_memif reads this variable.
     local LONE_DETECTION_MS=50
     while read -r users name; do
-        IFS=, read -r comparison shared_with <<<"$users"
         read -r name stage description < <(chosen_measurements "$name")
-        COMPARISON=$comparison SHARED_WITH=$shared_with run_once "$1" "$name" "$stage" "$description" </dev/null
+        COMPARISONS=$users run_once "$1" "$name" "$stage" "$description" </dev/null
     done < <(shared_schedule "$@" && extra_schedule "$@")
     clear_stage
 }

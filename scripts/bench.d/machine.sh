@@ -53,16 +53,6 @@ describe_machine() {
         | .fingerprint = "\(.cpu), \(.cores) cores, \((.memory_mib + 512) / 1024 | floor) GiB, Linux \(.kernel)"'
 }
 
-# must_be_comparable FILE: dies unless FILE is of this machine.
-must_be_comparable() {
-    local theirs ours
-    theirs=$(jq -er '.machine.fingerprint' "$1" 2>/dev/null) || die "invalid file $1: expected the output of 'bench --json'"
-    ours=$(jq -r .fingerprint "$WORK/machine.json")
-    [ "$theirs" = "$ours" ] || die "cannot compare: $1 was recorded on a different machine
-  recorded on:  $theirs
-  this machine: $ours"
-}
-
 # Others at work on the same cores make every number worse than it is.
 warn_if_busy() {
     local load

@@ -93,5 +93,5 @@ page_only_comparisons() {
         <<<"$MAIN_COMPARISONS$HOST_COMPARISONS$EXTRA_COMPARISONS$PAGE_CELLS" | cut -d'|' -f1-5
 }
 
-# Prints the table, row and column of each comparison, as a JSON array in the order of the page.
-page_layout() { printf %s "$PAGE_CELLS" | jq -R 'split("|") | {name: .[0], table: .[5], row: .[6], column: .[7]}' | jq -s .; }
+# Prints the name, table, row and column of each comparison in the order of the page, with tabs between them.
+page_layout() { printf %s "$PAGE_CELLS" | cut -d'|' -f1,6- | tr '|' '\t'; }

@@ -94,6 +94,9 @@ pub enum Command {
     ///
     /// The first column is the x axis. Each remaining column is named `panel: curve`.
     Draw(report::DrawArgs),
+    /// Compute and render the results of scripts/bench
+    #[command(hide = true)]
+    Bench(report::bench::BenchArgs),
     /// Print a shell completion script
     Completions(manual::CompletionsArgs),
     /// Print the manual page, or write one page per command to a directory
@@ -108,6 +111,7 @@ pub fn main() -> ExitCode {
         Command::Wire(args) => wire::run(&args).map(|never| match never {}),
         Command::Report(args) => report::run(&args),
         Command::Draw(args) => report::draw(&args),
+        Command::Bench(args) => report::bench::run(&args),
         Command::Completions(args) => manual::completions(&args),
         Command::Man(args) => manual::man(&args),
         Command::Failover(args) => run::with_fault(&args),

@@ -2,8 +2,9 @@
 //!
 //! Start reading at `command`. `group` combines runs with the same label, `plot` and `panel` draw them, and `html`
 //! writes the report. `columns` plots an arbitrary table, and `summary` formats the text printed after a run.
-//! `sweep` presents the runs of a load sweep.
+//! `sweep` presents the runs of a load sweep, and `bench` the results of `scripts/bench`.
 
+pub mod bench;
 mod chart;
 mod columns;
 mod command;

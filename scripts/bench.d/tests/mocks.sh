@@ -2,13 +2,13 @@
 # results.sh, which is the last file that scripts/bench sources.
 # shellcheck shell=bash disable=SC2034,SC2153 # The variables are shared with scripts/bench.
 
-LAB=true HOLDFAST=/bin/true ECHO_SERVER=/bin/true PERF=$SCRATCH/bin/holdfast-perf
+LAB=true HOLDFAST=/bin/true ECHO_SERVER=/bin/true
 
 need_root() { :; }
 nproc() { echo 2; }
 mktemp() { command mktemp -d -p "$SCRATCH"; }
 install_yardsticks() { :; }
-describe_machine() { echo "{\"fingerprint\": \"${FINGERPRINT:-test machine}\"}"; }
+describe_machine() { echo "{\"fingerprint\": \"test machine\"}"; }
 warn_if_busy() { :; }
 take_cores() { :; }
 give_cores_back() { :; }
@@ -26,7 +26,7 @@ mock_measurement() {
     fail) die "the server crashed" ;;
     interrupt) exit 130 ;;
     esac
-    echo "$value" >"$RESULT"
+    sed "s/\"label\": \"/&$NAME found $value/" "$PERF_RESULT" >"$RESULT"
     echo "{\"value\": $value, \"unit\": \"${unit:-Gbit/s}\"${name:+, \"name\": \"$name\"}}"
 }
 
