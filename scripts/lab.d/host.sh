@@ -22,12 +22,3 @@ table bridge holdfast_ports {
 }
 NFT
 }
-
-# host_keys NODE NETWORK: prints the rest of [node], and the peers.
-host_keys() {
-    local peer
-    printf 'address = "%s"\n' "$2$(host_of "$1")"
-    for peer in "${NODES[@]}"; do
-        [ "$peer" = "$1" ] || printf '\n[[peer]]\nname = "%s"\naddress = "%s"\n' "$peer" "$2$(host_of "$peer")"
-    done
-}

@@ -52,8 +52,9 @@ END
 }
 
 networks_cluster_toml() {
+    echo "vip = [\"$VIP/24\", \"$BACK_VIP/24\"]"
     CLIENT=$BACKEND default_cluster_toml |
-        sed -e "/^vip = /s|]|, \"$BACK_VIP/24\"]|" -e "/^\[\[cluster.pool\]\]/a source = \"$BACK_VIP\"\nsource_only = true"
+        sed "/^\[\[cluster.pool\]\]/a source = \"$BACK_VIP\"\nsource_only = true"
 }
 
 profile_of() { echo "${1/e1000e/e1000}"; }

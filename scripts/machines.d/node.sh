@@ -1,13 +1,13 @@
-# node.toml of a machine, as docs/appliance.md has it. Sourced by machines.
+# node.toml of a machine, derived from the file that `holdfast init` writes for an appliance. Sourced by machines.
 # shellcheck shell=bash disable=SC2154
+
+. "$REPO/scripts/config.sh"
 
 SERVER_PORT=5432 FORWARD_PORT=5433
 
-# The addresses, services and pools of most cases. A case selects another function with CLUSTER_TOML.
+# The services and pools of most cases. CLUSTER_TOML selects another function, which may first print keys of [cluster].
 default_cluster_toml() {
     cat <<END
-vip = ["$VIP/24"]
-
 [[cluster.service]]
 name = "echo"
 kind = "echo"
@@ -51,10 +51,11 @@ node_toml() {
     local own other peer=right
     own=$(number "$1") other=$((3 - own))
     [ "$1" = left ] || peer=left
-    cat <<END
+    # Both machines need the same secret.
+    [ -s "$WORK/init.toml" ] ||
+        init_file 10.79.0.1/24 --lan lan0 --link link0 --vip "$VIP/24" --address 192.0.2.11 --peer 192.0.2.12 >"$WORK/init.toml"
+    derive_config "$WORK/init.toml" <<END
 [cluster]
-name = "shop"
-secret = "$(printf 'of a test' | sha256sum | cut -d' ' -f1)"
 # Two emulated machines share the processors of one.
 detection_timeout_ms = 1000
 $("${CLUSTER_TOML:-default_cluster_toml}")

@@ -21,13 +21,15 @@ use tempfile::TempDir;
 use crate::cli::LabArgs;
 
 /// The embedded scripts and the files that they source.
-const SCRIPTS: [(&str, &str); 18] = [
+const SCRIPTS: [(&str, &str); 20] = [
     ("lab", include_str!("../../../scripts/lab")),
     ("demo", include_str!("../../../scripts/demo")),
     ("report", include_str!("../../../scripts/report")),
     ("lib.sh", include_str!("../../../scripts/lib.sh")),
     ("clients.sh", include_str!("../../../scripts/clients.sh")),
+    ("config.sh", include_str!("../../../scripts/config.sh")),
     ("servers.sh", include_str!("../../../scripts/servers.sh")),
+    ("lab.d/config.sh", include_str!("../../../scripts/lab.d/config.sh")),
     ("lab.d/host.sh", include_str!("../../../scripts/lab.d/host.sh")),
     ("lab.d/memif.sh", include_str!("../../../scripts/lab.d/memif.sh")),
     ("lab.d/renumber.sh", include_str!("../../../scripts/lab.d/renumber.sh")),

@@ -31,6 +31,7 @@ mod input;
 mod ipv6;
 mod keys;
 mod kills;
+mod lab_config;
 mod lan;
 mod latency;
 mod life;

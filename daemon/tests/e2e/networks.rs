@@ -26,12 +26,18 @@ struct Cabling<'a> {
 const TWO_PORTS: Cabling<'static> =
     Cabling { profile: "af_packet", lan: "device = 'lan0'", back: "device = 'back0'" };
 
-fn configuration(lab: &Lab, node: &str, Cabling { profile, lan, back }: &Cabling<'_>) -> String {
+/// Writes the node's file to `path`, which the shell expands.
+fn configure(lab: &Lab, node: &str, cabling: &Cabling<'_>, path: &str) {
+    lab.write("changes.toml", &changes(lab, node, cabling));
+    lab.sh(&format!(
+        ". $REPO/scripts/config.sh; derive_config $LAB_DIR/init.toml <changes.toml >{path}"
+    ));
+}
+
+fn changes(lab: &Lab, node: &str, Cabling { profile, lan, back }: &Cabling<'_>) -> String {
     let (own, other, cores) = if node == "a" { (1, 2, "0") } else { (2, 1, "1, 0") };
     let mut text = format!(
         "[cluster]
-         name = 'lab'
-         secret = '{secret}'
          vip = ['{VIP}/24', '{VIP6}/64', '{BACK_VIP}/24', 'fd30::100/64']
          vmac = '{VMAC}'
          detection_timeout_ms = 500
@@ -60,7 +66,6 @@ fn configuration(lab: &Lab, node: &str, Cabling { profile, lan, back }: &Cabling
          socket = '{socket}'
          [metrics]
          listen = '127.0.0.1:9464'\n",
-        secret = "5a".repeat(32),
         peer = peer_of(node),
         socket = lab.file(&format!("{node}.sock")).display(),
     );
@@ -92,8 +97,7 @@ impl Site {
         // A bond is always polled, and the default interval would starve the other labs.
         std::fs::write(lab.file("idle.toml"), "[idle]\nsleep_us = 2000").unwrap();
         for node in lab.nodes() {
-            let path = lab.file(&format!("{node}.custom.toml"));
-            std::fs::write(path, configuration(&lab, node, cabling)).unwrap();
+            configure(&lab, node, cabling, &format!("$LAB_DIR/{node}.custom.toml"));
         }
         lab.run(&["start"]);
 
@@ -319,7 +323,7 @@ fn clients_reach_the_vips_of_other_networks_through_the_gateways() {
 #[test]
 fn tap_device_cannot_have_the_name_of_another_interface() {
     let lab = Lab::up();
-    lab.write("node.toml", &configuration(&lab, "a", &Cabling { profile: "net_tap", ..TWO_PORTS }));
+    configure(&lab, "a", &Cabling { profile: "net_tap", ..TWO_PORTS }, "node.toml");
     lab.write("idle.toml", "");
 
     for command in ["doctor", "run"] {
