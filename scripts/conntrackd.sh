@@ -1,16 +1,16 @@
 # A load balancer pair of nftables, conntrackd and keepalived on the machines of `lab up --host`. Sourced by scripts/bench
-# and by the conntrackd drill. Needs lib.sh, $WORK and $VIP.
+# and by the drill `outages`. Needs lib.sh, $WORK and $VIP.
 # shellcheck shell=bash
 
 . "$REPO/scripts/haproxy.sh"
 
-# start_conntrackd_pair DETECTION-MS RULES [PRIORITY]: RULES are the DNAT rules for packets to the VIP. Node a becomes
-# active. Its VRRP priority defaults to that of node b, 100.
+# start_conntrackd_pair DETECTION-MS RULES: RULES are the DNAT rules for packets to the VIP. Node a becomes active.
 start_conntrackd_pair() {
     local node
     write_conntrackd_config a 10.77.0.1 10.77.0.2
     write_conntrackd_config b 10.77.0.2 10.77.0.1
-    write_vrrp_config a "$1" "${3:-100}"
+    # With equal priorities, the master would yield to a deaf backup that has the higher address.
+    write_vrrp_config a "$1" 150
     write_vrrp_config b "$1" 100
     for node in a b; do load_nat_rules "$node" "$2"; done
 

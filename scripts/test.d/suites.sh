@@ -11,7 +11,7 @@ SUITES=(
     "upgrades      upgrades from the last release, and rollbacks to it"
     "scenarios     all other slow end-to-end tests"
     "drills        repeated failovers under load"
-    "outages       lasting faults, compared with keepalived and conntrackd"
+    "outages       power cuts and lasting faults, compared with keepalived and conntrackd"
     "production    a crash and routine operations with 100,000 distant clients and default settings"
     "relays        real servers behind relayed, forwarded and routed pools"
     "backends      backend failover by replay and by a standby"
@@ -77,7 +77,7 @@ prepare_application_drills() {
 
 suite_schedules() {
     step install_missing haproxy nginx-light libnginx-mod-stream
-    check env HOLDFAST_TEST_ALL=1 HOLDFAST_ALL_SEEDS=1 cargo test --locked --package controlplane --test pair
+    check env HOLDFAST_TEST_ALL=1 HOLDFAST_ALL_SEEDS=1 cargo test --locked --package controlplane --test cluster seeded::
     check cargo test --locked --package handshake --lib -- --ignored "$PROXY_COMPARISON"
 }
 
@@ -138,7 +138,6 @@ suite_relays() {
     check_optimized drill relay --rounds 4
     check_optimized drill relay --forward --rounds 2
     check_optimized drill relay --beside-haproxy --rounds 2
-    check_optimized drill conntrackd
     check_optimized drill scale-out --seconds 3
 }
 

@@ -2,7 +2,6 @@
 
 #![allow(clippy::unwrap_used)]
 
-mod conntrackd;
 mod failover;
 mod interop;
 mod outages;
@@ -33,7 +32,6 @@ enum Drill {
     Stall(stall::Args),
     Recipe(recipe::Args),
     Production(production::Args),
-    Conntrackd(conntrackd::Args),
     /// A child process of the production drill.
     #[command(hide = true)]
     IdleBatch(production::batch::Args),
@@ -71,7 +69,6 @@ fn main() -> ExitCode {
         Drill::Stall(args) => stall::run(args),
         Drill::Recipe(args) => recipe::run(args),
         Drill::Production(args) => production::run(args),
-        Drill::Conntrackd(args) => conntrackd::run(args),
         Drill::IdleBatch(args) => production::batch::run(args),
         Drill::Outages(args) => outages::run(args),
         Drill::Interop(args) => interop::run(args),

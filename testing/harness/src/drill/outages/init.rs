@@ -3,8 +3,7 @@
 use harness::{BACKEND_HOST, Lab};
 use toml::{Table, Value, toml};
 
-use super::site::{Product, RELAYED_PORT};
-use crate::conntrackd::pair::{BACKEND_PORTS, SERVICE_PORT};
+use super::site::{BACKEND_PORTS, FORWARDED_PORT, Product, RELAYED_PORT};
 
 const HOST_OPTIONS: &str = "--vip $VIP --witness 10.77.0.9";
 /// The peer gets the last core.
@@ -21,7 +20,7 @@ pub fn install(lab: &Lab, product: Product, detection_ms: u32) {
     let join = "--join init-a/node.toml";
 
     for (machine, options) in [
-        ("a", format!("{options} --peer 10.77.0.2 --port {SERVICE_PORT} --backend {backends}")),
+        ("a", format!("{options} --peer 10.77.0.2 --port {FORWARDED_PORT} --backend {backends}")),
         ("b", format!("{join} {peer_options}")),
         ("w", join.into()),
     ] {

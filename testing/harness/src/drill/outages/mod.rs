@@ -1,34 +1,45 @@
-//! `scripts/drill outages`: compares the service during lasting faults with that of keepalived and conntrackd.
+//! `scripts/drill outages`: compares the service during and after faults with that of keepalived and conntrackd.
 
 mod cases;
 mod clients;
 mod init;
+mod keepalived;
 mod site;
 
 use std::path::PathBuf;
 use std::thread;
 
+use clap::ValueEnum;
 use harness::{elapse, eventually, require, text};
-use serde_json::{Value, json};
+use serde_json::json;
 
-use self::cases::{Bounds, Case};
-use self::clients::{Clients, ESTABLISHED, Outcome};
-use self::site::{Product, RELAYED_PORT, Site};
-use crate::conntrackd::pair::SERVICE_PORT;
-use crate::conntrackd::selected_or_all;
-use crate::report::conclude;
+use self::cases::{Bounds, Case, Survivors};
+use self::clients::{Clients, Load, Outcome};
+use self::site::{FORWARDED_PORT, Product, RELAYED_PORT, Site};
+use crate::report::{Column, Report, conclude};
 
 /// Lets the nodes react to the last fault, because the reaction itself may cause the outage.
 const REACTION_MS: u64 = 3000;
 /// How much longer the drill waits for service.
 const RECOVERY_S: u64 = 12;
 
-/// Cause faults that are never repaired, and print a table of downtime and lost connections
+/// Cause faults that are never repaired, and compare the downtime and the lost connections with keepalived's
 ///
-/// The downtime is the longest time in which the forwarded or the relayed service served no new client. An established
-/// connection counts as lost if it fails or stops responding. The drill fails if Holdfast exceeds the bounds of a case,
-/// or if any client receives wrong data.
+/// The drill fails if Holdfast exceeds the bounds of a case, if keepalived loses an established forwarded connection in
+/// the case `calm`, or if any client receives wrong data.
 #[derive(clap::Args)]
+#[command(after_long_help = "\
+The cases from `calm` on end with a power cut of the active machine. They have --connections forwarded connections and
+400 clients that keep reconnecting, and do not run on an appliance. The others have 200 and 10, and do not run with
+keepalived-hash. All cases also have 200 relayed connections.
+
+Columns:
+  new/s               connections that the reconnecting clients opened per second before the fault
+  downtime            longest time in which the forwarded or the relayed service served no new client
+  forwarded, relayed  established connections that failed or stopped responding
+  recent              connections of the reconnecting clients that failed, or stalled for 8 s
+  not opened          their attempts to connect that failed, or took more than 8 s
+  pause               longest wait of each forwarded client that sent requests and had no failure")]
 pub struct Args {
     /// Cases to run [default: all]
     #[arg(long, num_args = 1..)]
@@ -42,6 +53,12 @@ pub struct Args {
     /// Detection timeout of all load balancers
     #[arg(long, default_value_t = 300, value_parser = clap::value_parser!(u32).range(50..=500))]
     detection_ms: u32,
+    /// Number of established forwarded connections in the cases from `calm` on
+    #[arg(long, default_value_t = 5000, value_parser = clap::value_parser!(u32).range(1..=15000))]
+    connections: u32,
+    /// Time from the restart of the first machine to the failure of the second in the case `rejoin`
+    #[arg(long, default_value_t = 2000)]
+    rejoin_ms: u64,
     /// Keep the logs of each run in this directory
     #[arg(long, value_name = "DIRECTORY")]
     logs: Option<PathBuf>,
@@ -50,41 +67,65 @@ pub struct Args {
     json: Option<PathBuf>,
 }
 
-pub fn run(args: &Args) -> bool {
-    let products = selected_or_all(&args.product);
-    if products.contains(&Product::Keepalived) {
-        require(
-            "need_programs conntrack:conntrack conntrackd:conntrackd keepalived:keepalived haproxy:haproxy",
-        );
-    }
+const COLUMNS: &[Column] = &[
+    ("case", "case", -17),
+    ("load balancer", "product", -15),
+    ("new/s", "opened_per_s", 6),
+    ("downtime", "downtime", 11),
+    ("forwarded", "forwarded_lost", 9),
+    ("relayed", "relayed_lost", 7),
+    ("recent", "recent_lost", 6),
+    ("not opened", "not_opened", 10),
+    ("pause (median)", "median_pause_us", 14),
+    ("pause (longest)", "longest_pause_us", 15),
+    ("result", "ok", -6),
+];
 
-    println!(
-        "{ESTABLISHED} forwarded and {ESTABLISHED} relayed connections, and a detection timeout of {} ms\n",
-        args.detection_ms
-    );
-    println!("| fault | load balancer | downtime | forwarded lost | relayed lost | result |");
-    println!("|---|---|--:|--:|--:|---|");
-
-    let mut rows = Vec::new();
-    for &case in selected_or_all(&args.case) {
-        for &product in products {
-            for round in 1..=args.rounds {
-                let outcomes = measure(args, case, product, round);
-                rows.push(report(case, product, outcomes));
-            }
-        }
-    }
-    conclude(&rows, args.json.as_deref())
+struct Measurement {
+    opened_per_s: usize,
+    forwarded: Outcome,
+    relayed: Outcome,
+    bounds: Bounds,
 }
 
-/// Returns the outcomes of the forwarded and the relayed service.
-fn measure(args: &Args, case: Case, product: Product, round: u64) -> [Outcome; 2] {
-    let site = Site::start(product, args.detection_ms);
-    let services = [SERVICE_PORT, RELAYED_PORT].map(|port| Clients::start(site.lab(), port));
-    // conntrackd replicates asynchronously.
-    elapse(1000);
+pub fn run(args: &Args) -> bool {
+    let mut runs = Vec::new();
+    for &case in selected_or_all(&args.case) {
+        let products = selected_or_all(&args.product).iter().copied();
+        runs.extend(
+            products.filter(|product| case.runs_on(*product)).map(|product| (case, product)),
+        );
+    }
+    assert!(!runs.is_empty(), "none of these cases runs on these load balancers; see --help");
 
-    case.inject(&site);
+    require("need_programs conntrack:conntrack");
+    if runs.iter().any(|(_, product)| !product.is_holdfast()) {
+        require("need_programs conntrackd:conntrackd keepalived:keepalived haproxy:haproxy");
+    }
+
+    println!("Lost connections, with a detection timeout of {} ms", args.detection_ms);
+    let mut report = Report::new(COLUMNS);
+    for (case, product) in runs {
+        for round in 1..=args.rounds {
+            add_row(&mut report, case, product, &measure(args, case, product, round));
+        }
+    }
+    conclude(&report.rows, args.json.as_deref())
+}
+
+fn selected_or_all<T: ValueEnum>(selected: &[T]) -> &[T] {
+    if selected.is_empty() { T::value_variants() } else { selected }
+}
+
+fn measure(args: &Args, case: Case, product: Product, round: u64) -> Measurement {
+    let site = Site::start(product, args.detection_ms);
+    let services = [(FORWARDED_PORT, case.load(args.connections)), (RELAYED_PORT, Load::RELAYED)]
+        .map(|(port, load)| Clients::start(&site.lab, port, load));
+    case.prepare(&site);
+    // This also gives conntrackd, which replicates asynchronously, the time to catch up.
+    let opened_per_s = services[0].measure_rate();
+
+    let bounds = case.inject(&site, args);
     elapse(REACTION_MS);
     eventually(RECOVERY_S, || services.iter().all(Clients::are_served));
 
@@ -94,42 +135,44 @@ fn measure(args: &Args, case: Case, product: Product, round: u64) -> [Outcome; 2
         let name = format!("{}-{}-{round}", text(&json!(case)), text(&json!(product)));
         site.copy_logs(&directory.join(name));
     }
-    outcomes.map(|outcome| outcome.expect("a client failed its check"))
+
+    let [forwarded, relayed] = outcomes.map(|outcome| outcome.expect("a client failed its check"));
+    let bounds = if product.is_holdfast() { bounds } else { case.keepalived_bounds() };
+    Measurement { opened_per_s, forwarded, relayed, bounds }
 }
 
-/// Prints a row of the table, and returns it as JSON.
-fn report(case: Case, product: Product, [forwarded, relayed]: [Outcome; 2]) -> Value {
+fn add_row(report: &mut Report, case: Case, product: Product, measurement: &Measurement) {
+    let Measurement { opened_per_s, forwarded, relayed, bounds } = measurement;
     let downtime_s = forwarded.downtime_s.max(relayed.downtime_s);
-    let bounds = if product == Product::Keepalived { Bounds::NONE } else { case.bounds() };
+    let losses = [
+        (Survivors::Forwarded, forwarded.established_lost),
+        (Survivors::Established, relayed.established_lost),
+        (Survivors::All, forwarded.recent_lost + forwarded.not_opened),
+    ];
 
     let mut failures = Vec::new();
     if downtime_s > bounds.downtime_s {
-        failures.push(format!("down for more than {} s", bounds.downtime_s));
+        failures.push(format!("down for more than {} s.", bounds.downtime_s));
     }
-    if bounds.keeps_forwarded && forwarded.lost > 0 || bounds.keeps_relayed && relayed.lost > 0 {
-        failures.push("connections were lost".into());
+    if losses.iter().any(|&(class, lost)| bounds.survivors >= class && lost > 0) {
+        failures.push("connections were lost.".into());
     }
 
     let downtime =
         if downtime_s.is_finite() { format!("{downtime_s:.1} s") } else { "no recovery".into() };
-    let result = match product {
-        Product::Keepalived => "-".into(),
-        _ if failures.is_empty() => "ok".into(),
-        _ => format!("FAILED: {}", failures.join(", ")),
-    };
-    println!(
-        "| {} | {} | {downtime} | {} | {} | {result} |",
-        case.description(),
-        product.label(),
-        forwarded.lost,
-        relayed.lost
-    );
-
-    json!({
+    let row = json!({
         "case": case,
         "product": product,
-        "forwarded": forwarded,
-        "relayed": relayed,
-        "ok": failures.is_empty(),
-    })
+        "opened_per_s": opened_per_s,
+        "downtime": downtime,
+        "forwarded_downtime_s": forwarded.downtime_s,
+        "relayed_downtime_s": relayed.downtime_s,
+        "forwarded_lost": forwarded.established_lost,
+        "relayed_lost": relayed.established_lost,
+        "recent_lost": forwarded.recent_lost,
+        "not_opened": forwarded.not_opened,
+        "median_pause_us": forwarded.pauses_us.map(|[median, _]| median),
+        "longest_pause_us": forwarded.pauses_us.map(|[_, longest]| longest),
+    });
+    report.add(row, &failures);
 }
