@@ -50,7 +50,7 @@ struct Args {
     #[arg(long)]
     seed: Option<u64>,
     /// Set of features that worlds may use. The regression list runs only at the default level.
-    #[arg(long, value_name = "NAME", default_value = "full")]
+    #[arg(long, value_name = "NAME", value_enum, default_value_t = Level::Datapath)]
     level: Level,
     /// Write the trace and a packet capture of the selected seed to the output directory.
     #[arg(long, requires = "seed")]
@@ -91,7 +91,7 @@ impl WorldId {
 /// Formats the ID as command-line arguments.
 impl fmt::Display for WorldId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.level.to_possible_value().filter(|_| self.level != Level::Full) {
+        match self.level.to_possible_value().filter(|_| self.level != Level::Datapath) {
             Some(level) => write!(f, "{} --level {}", self.seed, level.get_name()),
             None => write!(f, "{}", self.seed),
         }
@@ -141,7 +141,7 @@ fn run_many(args: &Args) -> anyhow::Result<ExitCode> {
     let start = Instant::now();
     let mut totals = run_in_parallel(args, &worlds)?;
 
-    let is_default_selection = args.level == Level::Full && args.each_level.is_none();
+    let is_default_selection = args.level == Level::Datapath && args.each_level.is_none();
     if is_default_selection {
         expect(&mut totals.coverage);
     }
@@ -178,16 +178,16 @@ fn select_worlds(args: &Args) -> anyhow::Result<Vec<WorldId>> {
     if let Some(count) = args.each_level {
         return Ok(first(count, Level::value_variants()));
     }
-    if args.level != Level::Full {
+    if args.level != Level::Datapath {
         let mut worlds = first(args.seeds, &[args.level]);
-        worlds.retain(|id| id.level != Level::Forward || id.plan().forwards());
+        worlds.retain(|id| id.level != Level::Forwarding || id.plan().forwards());
         return Ok(worlds);
     }
 
     let mut worlds = regressions()?;
     let listed: BTreeSet<WorldId> = worlds.iter().copied().collect();
     let mut fresh = first(args.seeds / Level::EXTRA.len() as u64, &Level::EXTRA);
-    fresh.extend(first(args.seeds, &[Level::Full]));
+    fresh.extend(first(args.seeds, &[Level::Datapath]));
     worlds.extend(fresh.into_iter().filter(|id| !listed.contains(id)));
     Ok(worlds)
 }
@@ -307,7 +307,7 @@ fn explain(args: &Args, seed: WorldId) -> anyhow::Result<()> {
 fn regressions() -> anyhow::Result<Vec<WorldId>> {
     let lines = REGRESSIONS.lines().map(|line| line.split('#').next().unwrap_or_default().trim());
     let parse_line = |line: &str| {
-        let (seed, level) = line.split_once("--level").unwrap_or((line, "full"));
+        let (seed, level) = line.split_once("--level").unwrap_or((line, "datapath"));
         let level = Level::from_str(level.trim(), false).map_err(anyhow::Error::msg)?;
         let seed = seed
             .trim()

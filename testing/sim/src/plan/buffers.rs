@@ -13,8 +13,14 @@ use crate::time::MS;
 
 pub(super) fn plan(seed: u64) -> Plan {
     let random = &mut Random::new(seed, 3106);
-    let levels =
-        [Level::Mixed, Level::Tls, Level::Replay, Level::Standby, Level::Host, Level::Change];
+    let levels = [
+        Level::Mixed,
+        Level::Tls,
+        Level::Replay,
+        Level::Standby,
+        Level::Host,
+        Level::ConfigChanges,
+    ];
     let mut plan = Plan::find(random, &levels, |plan| {
         !plan.backends.is_empty() && !plan.forwards() && plan.diverges.is_none()
     });

@@ -35,7 +35,7 @@ pub enum Crowd {
 pub(super) fn plan(seed: u64) -> Plan {
     let random = &mut Random::new(seed, 180);
     let crowd = [Crowd::Cookies, Crowd::Failover, Crowd::Reset, Crowd::Faults][seed as usize % 4];
-    let levels = [Level::Forward, Level::Mixed, Level::Host, Level::Routed];
+    let levels = [Level::Forwarding, Level::Mixed, Level::Host, Level::Routed];
     let mut plan = Plan::find(random, &levels, forwards_all_clients);
     plan.crowd = Some(crowd);
 

@@ -13,7 +13,7 @@ pub(super) fn plan(seed: u64) -> Plan {
     if seed % 8 == 3 {
         return outlast_idle_timeout(random);
     }
-    let levels = [Level::Host, Level::Host, Level::Mixed, Level::Limits, Level::Change];
+    let levels = [Level::Host, Level::Host, Level::Mixed, Level::Limits, Level::ConfigChanges];
     let mut plan = Plan::find(random, &levels, can_offload);
     for machine in &mut plan.machines {
         // A small table leaves some connections to the node, and so does a host without BPF.
@@ -32,7 +32,7 @@ pub(super) fn plan(seed: u64) -> Plan {
 /// Generates a world without faults whose connections outlast the idle timeout. Only the kernel sees their traffic,
 /// because they never pause for long enough to be probed.
 fn outlast_idle_timeout(random: &mut Random) -> Plan {
-    let mut plan = Plan::find(random, &[Level::Forward], forwards_first_client);
+    let mut plan = Plan::find(random, &[Level::Forwarding], forwards_first_client);
     plan.faults.clear();
     plan.lines.iter_mut().for_each(|(_, conditions)| *conditions = Conditions::IDEAL);
     plan.machines.iter_mut().for_each(|machine| machine.offloaded_per_shard = 64);

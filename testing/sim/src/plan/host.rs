@@ -12,7 +12,7 @@ use crate::time::{MS, S};
 
 pub(super) fn plan(seed: u64) -> Plan {
     let random = &mut Random::new(seed, 140);
-    let levels = [Level::Full, Level::Mixed, Level::Mixed, Level::Tls, Level::Standby];
+    let levels = [Level::Datapath, Level::Mixed, Level::Mixed, Level::Tls, Level::Standby];
     let mut plan = Plan::find(random, &levels, |it| {
         it.machines.len() == 2
             && it.machines[0].links() == 1

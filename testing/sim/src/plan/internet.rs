@@ -272,7 +272,7 @@ mod tests {
     #[test]
     fn higher_levels_preserve_the_basic_plan() {
         for seed in 0..50 {
-            let (basic, plan) = (Plan::basic(seed), Plan::at(Level::ByAll, seed));
+            let (basic, plan) = (Plan::basic(seed), Plan::at(Level::LanOutages, seed));
             let jobs =
                 |plan: &Plan| plan.hosts.iter().map(|host| host.jobs.clone()).collect::<Vec<_>>();
             assert_eq!(jobs(&basic).len(), jobs(&plan).len());

@@ -1,49 +1,50 @@
 //! The levels of the simulator, each of which selects the features of its worlds.
 
-/// The features that a world may use. Each level extends the previous one, so old seeds keep producing the same worlds.
+/// The features that a world may use.
+///
+/// The levels up to `Datapath` are layers, so their order matters: each one tests its own features together with those
+/// of the levels above it in this list. The remaining levels derive their worlds from other levels.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 pub enum Level {
-    /// A pair with one replication link, on IPv4, behind a learning switch.
-    Plain,
-    /// Adds IPv6, small path MTUs, ECN marks, clients that half-close early, and operator commands.
-    Learning,
-    /// Adds flooding switches.
-    Paired,
-    /// Adds larger clusters, binding registers, and the "early" commit rule.
-    LinkedOnce,
-    /// Adds a second replication link.
-    Plugged,
-    /// Adds long outages of one node's service LAN.
-    ByAll,
-    /// Adds the "majority" commit rule, misconfigured nodes, and more diverging backups.
-    ServedAlone,
-    /// Adds relays.
-    Patient,
-    /// Adds clients that abort a relayed connection before they receive the response.
-    Relayed,
-    /// Makes all relays forward their connections.
-    Forward,
-    /// Makes relays forward in only some worlds, and adds NIC offloads.
-    Full,
-    /// [`Level::Full`] with two to four groups.
+    /// TCP and the log of a pair under crashes, stalls and packet loss, on IPv4 with one replication link.
+    Pair,
+    /// IPv6, small path MTUs, ECN marks, clients that half-close early, and operator commands.
+    Internet,
+    /// Flood mode, in which the switch delivers the clients' frames to all nodes.
+    Flood,
+    /// Larger clusters, binding registers, a second replication link, and the "early" commit rule.
+    Clusters,
+    /// Long outages of one node's service LAN.
+    LanOutages,
+    /// The "majority" commit rule, misconfigured nodes and diverging backups, with only the built-in services.
+    BuiltInServices,
+    /// Relayed connections, and backends that fail.
+    Relays,
+    /// Clients that abort a relayed connection before they receive the response.
+    ClientAborts,
+    /// Forwarded connections: every pool forwards instead of relaying.
+    Forwarding,
+    /// Built-in services and pools that either relay or forward, on NICs with and without offloads.
+    Datapath,
+    /// `Datapath` with two to four groups.
     Groups,
-    /// [`Level::Full`] with backend health checks.
-    Checked,
-    /// [`Level::ServedAlone`] with NIC offloads, and a pool with replay whose backends crash.
+    /// `Datapath` with backend health checks.
+    HealthChecks,
+    /// `BuiltInServices` with NIC offloads, and a pool with replay whose backends crash.
     Replay,
-    /// Combines all features. Adds Raft, fences, staggered partitions, direct forwarding and reloads.
+    /// Random combinations of pools, groups and reloads with Raft, fences, staggered partitions and direct forwarding.
     Mixed,
-    /// A pool with a hot standby in place of replay, at [`Level::Mixed`] for even seeds and [`Level::Replay`] for odd.
+    /// A pool with a hot standby in place of replay, at `Mixed` for even seeds and `Replay` for odd.
     Standby,
-    /// [`Level::Mixed`], [`Level::Standby`] or [`Level::Replay`], with TLS on most services.
+    /// `Mixed`, `Standby` or `Replay`, with TLS on most services.
     Tls,
-    /// [`Level::Mixed`] or [`Level::Tls`], with access lists, upstream proxies and routes.
+    /// `Mixed` or `Tls`, with access lists, upstream proxies and routes.
     ///
     /// It checks which client reaches which pool.
     Access,
-    /// [`Level::Mixed`] or [`Level::Tls`], with many clients of a relay that has limits or a balancing policy.
+    /// `Mixed` or `Tls`, with many clients of a relay that has limits or a balancing policy.
     Limits,
-    /// [`Level::Standby`] or [`Level::Tls`], with backends that store what clients write.
+    /// `Standby` or `Tls`, with backends that store what clients write.
     ///
     /// It checks that a standby pool loses no write.
     Store,
@@ -56,12 +57,12 @@ pub enum Level {
     /// Worlds of several levels whose nodes get new sizes and timers, by reloads and by rolling restarts.
     ///
     /// In some worlds, a node misses an edit. The ingress mode does not change.
-    Change,
+    ConfigChanges,
     /// Worlds of several levels in which voters are replaced, a pair gains a witness, or the status is checked.
     ///
     /// It kills a primary if `status --check` succeeds despite lasting faults. Some worlds lose a majority of the
     /// voters, and must form a cluster again.
-    Machines,
+    Voters,
     /// Worlds of several levels with forwarding, in which the kernel's fast path hides most packets from the nodes.
     ///
     /// Keep the worker's `flow_cache/model.rs` in step with `forward.bpf.c`.
@@ -117,7 +118,7 @@ pub enum Level {
 }
 
 impl Level {
-    /// The levels that a default run covers in addition to [`Level::Full`].
+    /// The levels that a default run covers in addition to [`Level::Datapath`].
     pub const EXTRA: [Level; 32] = [
         Level::Mixed,
         Level::Groups,
@@ -129,8 +130,8 @@ impl Level {
         Level::Store,
         Level::Tap,
         Level::Host,
-        Level::Change,
-        Level::Machines,
+        Level::ConfigChanges,
+        Level::Voters,
         Level::FastPath,
         Level::Fitness,
         Level::Probes,

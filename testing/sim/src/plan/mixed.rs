@@ -14,7 +14,7 @@ use random::Random;
 
 /// Generates a world. If `has_standby` is set, it has a pool with a standby in place of the optional pool with replay.
 pub(super) fn plan(seed: u64, has_standby: bool) -> Plan {
-    let mut plan = Plan::at(Level::ServedAlone, seed);
+    let mut plan = Plan::at(Level::BuiltInServices, seed);
     let stream = |nth: u64| Random::new(seed, 30 + nth);
     add_register(&mut plan, &mut stream(0));
     offload(&mut plan, &mut stream(1));

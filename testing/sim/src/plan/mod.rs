@@ -15,6 +15,7 @@ mod early;
 mod fast_path;
 mod faults;
 mod features;
+mod fitness;
 mod groups;
 mod host;
 mod internet;
@@ -23,7 +24,6 @@ mod lan;
 mod level;
 mod limits;
 mod links;
-mod machines;
 mod majority;
 pub mod misconfig;
 mod mixed;
@@ -49,6 +49,7 @@ mod tls;
 mod transparent;
 mod upgrades;
 pub mod uptime;
+mod voters;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -82,12 +83,12 @@ pub use faults::{Fault, TimedFault};
 pub use features::{FEATURES, features};
 pub use internet::{LAN, LINKS, Version, is_backend, is_node, is_service_end, is_vip};
 pub use level::Level;
-pub use machines::Transition;
 pub use probes::Incident;
 pub use relays::{BackendPlan, MAX_BACKENDS, MAX_POOLS, OutageKind};
 pub use replay::{AMPLE_BLOCKS, BackendCrash, Symptom};
 pub use rules::{Rules, Verdict};
 pub use tls::{ALPN, Goodbye, TlsPlan, TlsServices};
+pub use voters::Transition;
 
 /// The service's MAC address.
 pub const VMAC: Mac = Mac([2, 0x48, 0x46, 0, 0, 0x64]);
@@ -376,13 +377,13 @@ impl Plan {
             .map(|service| service.port)
     }
 
-    /// Generates the plan for a seed at [`Level::Full`].
+    /// Generates the plan for a seed at [`Level::Datapath`].
     #[must_use]
     pub fn new(seed: u64) -> Plan {
-        Plan::at(Level::Full, seed)
+        Plan::at(Level::Datapath, seed)
     }
 
-    /// Generates the plan for a seed, with the features up to `level`.
+    /// Generates the plan for a seed, with the features of `level`.
     #[must_use]
     pub fn at(level: Level, seed: u64) -> Plan {
         let mut plan = match level {
@@ -391,10 +392,10 @@ impl Plan {
             Level::Limits => limits::plan(seed),
             Level::Store => store::plan(seed),
             Level::Host => host::plan(seed),
-            Level::Change => changes::plan(seed),
-            Level::Machines => machines::plan(seed),
+            Level::ConfigChanges => changes::plan(seed),
+            Level::Voters => voters::plan(seed),
             Level::FastPath => fast_path::plan(seed),
-            Level::Fitness => machines::plan_fitness(seed),
+            Level::Fitness => fitness::plan(seed),
             Level::Probes => probes::plan(seed),
             Level::Pools => pools::plan(seed),
             Level::Routed => routed::plan(seed),
@@ -441,30 +442,30 @@ impl Plan {
         }
         if level == Level::Replay || has_standby {
             let add_pool = if has_standby { standby::add_pool } else { replay::add_pool };
-            let mut plan = Plan::at(Level::ServedAlone, seed);
+            let mut plan = Plan::at(Level::BuiltInServices, seed);
             offload(&mut plan, &mut Random::new(seed, 20));
             replay::add(&mut plan, &mut Random::new(seed, 22), add_pool);
             return plan;
         }
         type Add = fn(&mut Plan, &mut Random);
-        // Each entry gives the level that introduces a feature, and the feature's random stream.
+        // Each entry gives the first level that has a feature, and the feature's random stream.
         let features: &[(Level, _, Add)] = &[
-            (Level::Learning, 7, |plan, random| clients::close_early(&mut plan.hosts, random)),
-            (Level::Learning, 6, internet::add),
-            (Level::Learning, 8, |plan, random| faults::add_commands(&mut plan.faults, random)),
-            (Level::Paired, 8, flood),
-            (Level::LinkedOnce, 9, clusters::add),
-            (Level::LinkedOnce, 10, early::add),
-            (Level::Plugged, 10, links::add),
-            (Level::ByAll, 12, lan::add),
-            (Level::ServedAlone, 13, majority::add),
-            (Level::ServedAlone, 14, misconfig::add),
-            (Level::ServedAlone, 15, divergence::add),
-            (Level::Patient, 16, relays::add),
-            (Level::Relayed, 18, relays::add_client_aborts),
-            (Level::Full, 19, forward),
-            (Level::Full, 20, offload),
-            (Level::Checked, 17, |plan, random| {
+            (Level::Internet, 7, |plan, random| clients::close_early(&mut plan.hosts, random)),
+            (Level::Internet, 6, internet::add),
+            (Level::Internet, 8, |plan, random| faults::add_commands(&mut plan.faults, random)),
+            (Level::Flood, 8, flood),
+            (Level::Clusters, 9, clusters::add),
+            (Level::Clusters, 10, early::add),
+            (Level::Clusters, 10, links::add),
+            (Level::LanOutages, 12, lan::add),
+            (Level::BuiltInServices, 13, majority::add),
+            (Level::BuiltInServices, 14, misconfig::add),
+            (Level::BuiltInServices, 15, divergence::add),
+            (Level::Relays, 16, relays::add),
+            (Level::ClientAborts, 18, relays::add_client_aborts),
+            (Level::Datapath, 19, forward),
+            (Level::Datapath, 20, offload),
+            (Level::HealthChecks, 17, |plan, random| {
                 relays::add_health_checks(plan, random, &[20_000, 100_000, 500_000])
             }),
         ];
@@ -472,7 +473,7 @@ impl Plan {
         for (_, stream, add) in features.iter().filter(|(first, ..)| *first <= level) {
             add(&mut plan, &mut Random::new(seed, *stream));
         }
-        if level == Level::Forward {
+        if level == Level::Forwarding {
             relays::forward(&mut plan);
         } else if level == Level::Groups {
             groups::add(&mut plan, &mut Random::new(seed, 21));
@@ -510,7 +511,7 @@ impl Plan {
         self.machines.iter().any(|machine| machine.flood_buffer.is_some())
     }
 
-    /// Generates the plan for [`Level::Plain`]. An additional random draw here would change the world of every seed.
+    /// Generates the plan for [`Level::Pair`]. An additional random draw here would change the world of every seed.
     fn basic(seed: u64) -> Plan {
         let mut random = Random::new(seed, 1);
         let hosts = clients::plan(&mut Random::new(seed, 2));

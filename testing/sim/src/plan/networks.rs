@@ -44,9 +44,16 @@ pub(super) fn plan(seed: u64) -> Plan {
     let random = &mut Random::new(seed, 190);
     let expects_switchover = seed.is_multiple_of(3);
     let levels = if expects_switchover {
-        &[Level::Relayed, Level::Forward][..]
+        &[Level::ClientAborts, Level::Forwarding][..]
     } else {
-        &[Level::Mixed, Level::Forward, Level::Standby, Level::Tls, Level::Limits, Level::Change]
+        &[
+            Level::Mixed,
+            Level::Forwarding,
+            Level::Standby,
+            Level::Tls,
+            Level::Limits,
+            Level::ConfigChanges,
+        ]
     };
     let mut plan = Plan::find(random, levels, is_valid);
 

@@ -41,7 +41,20 @@ const OPERATOR_NS: u64 = 3 * S;
 
 const LEVELS: [Level; 12] = {
     use Level::*;
-    [Mixed, Host, FastPath, Routed, Mixed, Tls, Host, Networks, Routed, Mixed, Transparent, Change]
+    [
+        Mixed,
+        Host,
+        FastPath,
+        Routed,
+        Mixed,
+        Tls,
+        Host,
+        Networks,
+        Routed,
+        Mixed,
+        Transparent,
+        ConfigChanges,
+    ]
 };
 
 /// What a world's checker must know about its outage. Times are relative to the formation of the cluster.

@@ -33,7 +33,7 @@ pub(super) fn plan(seed: u64) -> Plan {
             Level::Mixed,
             Level::Tls,
             Level::Limits,
-            Level::Change,
+            Level::ConfigChanges,
             Level::Fitness,
             Level::FastPath,
         ],

@@ -8,7 +8,20 @@ use crate::time::{MS, S};
 
 const LEVELS: [Level; 12] = {
     use Level::*;
-    [Limits, Mixed, Limits, Access, FastPath, Pools, Limits, Host, Change, Networks, Routed, Tls]
+    [
+        Limits,
+        Mixed,
+        Limits,
+        Access,
+        FastPath,
+        Pools,
+        Limits,
+        Host,
+        ConfigChanges,
+        Networks,
+        Routed,
+        Tls,
+    ]
 };
 
 pub(super) fn plan(seed: u64) -> Plan {

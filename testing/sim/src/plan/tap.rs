@@ -13,7 +13,7 @@ use crate::time::US;
 
 pub(super) fn plan(seed: u64) -> Plan {
     let random = &mut Random::new(seed, 130);
-    let levels = [Level::Full, Level::Mixed, Level::Mixed, Level::Tls, Level::Limits];
+    let levels = [Level::Datapath, Level::Mixed, Level::Mixed, Level::Tls, Level::Limits];
     let mut plan = Plan::find(random, &levels, Plan::floods);
     for machine in &mut plan.machines {
         let mut rate = || random.pick(&[0, 0, 0, 10, 200]);

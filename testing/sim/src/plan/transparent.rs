@@ -7,8 +7,20 @@ use super::{Level, Plan};
 const LEVELS: [Level; 14] = {
     use Level::*;
     [
-        Mixed, Sticky, Tls, Networks, FastPath, Access, Sticky, Host, Change, Standby, Limits, Tap,
-        Replay, Crowds,
+        Mixed,
+        Sticky,
+        Tls,
+        Networks,
+        FastPath,
+        Access,
+        Sticky,
+        Host,
+        ConfigChanges,
+        Standby,
+        Limits,
+        Tap,
+        Replay,
+        Crowds,
     ]
 };
 

@@ -28,7 +28,7 @@ const CLOCK_WRAPS_US: [u64; 8] = [
 
 const LEVELS: [Level; 8] = {
     use Level::*;
-    [Mixed, Forward, Limits, FastPath, Buffers, Tls, Routed, Standby]
+    [Mixed, Forwarding, Limits, FastPath, Buffers, Tls, Routed, Standby]
 };
 
 pub(super) fn plan(seed: u64) -> Plan {

@@ -28,7 +28,6 @@ mod expected;
 mod faults;
 mod followups;
 mod group_state;
-mod machines;
 mod nodes;
 mod outage;
 mod probes;
@@ -44,6 +43,7 @@ mod sweep;
 mod tls;
 mod unit;
 mod upgrades;
+mod voters;
 
 use std::collections::VecDeque;
 use std::panic::{self, AssertUnwindSafe};

@@ -254,7 +254,7 @@ fn crash_of_the_primary_before_its_backup_knows() {
 
 #[test]
 fn crash_of_the_primary_of_a_diverged_backup() {
-    let plan = find(Level::Plain, |plan| plan.diverges.is_some());
+    let plan = find(Level::Pair, |plan| plan.diverges.is_some());
     assert_ne!(run(plan, &vec![(500, crash(0))]), [SURVIVES]);
 }
 
@@ -265,7 +265,7 @@ fn crash_of_two_nodes_of_three() {
         let predicate = |plan: &Plan| {
             plan.machines.len() == 3 && plan.machines[0].member.by_majority == by_majority
         };
-        assert_eq!(run(find(Level::Full, predicate), &faults), [expected]);
+        assert_eq!(run(find(Level::Datapath, predicate), &faults), [expected]);
     }
 }
 

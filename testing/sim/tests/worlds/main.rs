@@ -17,10 +17,11 @@ fn run(seed: u64, plan: Plan) -> Coverage {
 /// Under any fault, health checks must not disturb clients, and both nodes must agree on the state of the backends.
 #[test]
 fn health_checks_do_not_disturb_clients_under_faults() {
-    let seeds = (0..).filter(|seed| !Plan::at(Level::Checked, *seed).backends.is_empty()).take(20);
+    let seeds =
+        (0..).filter(|seed| !Plan::at(Level::HealthChecks, *seed).backends.is_empty()).take(20);
     let mut found_down = 0;
     for seed in seeds {
-        let coverage = run(seed, Plan::at(Level::Checked, seed));
+        let coverage = run(seed, Plan::at(Level::HealthChecks, seed));
         found_down += coverage.get("backends", "found down");
     }
     assert!(found_down > 0, "no world detected a failed backend");
@@ -29,9 +30,9 @@ fn health_checks_do_not_disturb_clients_under_faults() {
 /// Forwarded connections during node crashes and failovers.
 #[test]
 fn every_byte_of_a_forwarded_connection_arrives() {
-    let forwards = |seed: &u64| Plan::at(Level::Forward, *seed).forwards();
+    let forwards = |seed: &u64| Plan::at(Level::Forwarding, *seed).forwards();
     for seed in (0..).filter(forwards).take(20) {
-        run(seed, Plan::at(Level::Forward, seed));
+        run(seed, Plan::at(Level::Forwarding, seed));
     }
 }
 

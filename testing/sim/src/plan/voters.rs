@@ -1,5 +1,4 @@
-//! Generates worlds in which voters are replaced, a pair gains a witness, or `status --check` is put to the test, and
-//! worlds with unfit nodes.
+//! Generates worlds in which voters are replaced, a pair gains a witness, or `status --check` is put to the test.
 
 use random::Random;
 
@@ -26,29 +25,6 @@ pub enum Transition {
 pub(super) fn plan(seed: u64) -> Plan {
     let random = &mut Random::new(seed, 160);
     let mut plan = [replacement, witness, status_check][seed as usize % 3](random);
-    plan.finalize_faults(random);
-    plan
-}
-
-/// Adds unfit nodes and failing disks to a world, and makes its primaries renew their views frequently.
-pub(super) fn plan_fitness(seed: u64) -> Plan {
-    let random = &mut Random::new(seed, 161);
-    let mut plan =
-        Plan::find(random, &[Level::Mixed, Level::Tls, Level::Host, Level::Change], can_change);
-    let timeout_us = random.between(6, 12) * S / US;
-    plan.machines
-        .iter_mut()
-        .for_each(|machine| machine.member.holder_timeout_us = Some(timeout_us));
-    for _ in 0..random.between(1, 4) {
-        let (at_ns, for_ns) = (random.magnitude(1, 2000) * MS, random.between(10, 3000) * MS);
-        let fault = match is_raft(&plan) && random.one_in(2) {
-            true => Fault::FailDisk { voter: any_voter(&plan, random), for_ns },
-            false => {
-                Fault::Unfit { node: random.below(plan.machines.len() as u64) as usize, for_ns }
-            }
-        };
-        plan.add_faults([(at_ns, fault)]);
-    }
     plan.finalize_faults(random);
     plan
 }
@@ -140,10 +116,10 @@ fn status_check(random: &mut Random) -> Plan {
     plan
 }
 
-fn is_raft(plan: &Plan) -> bool {
+pub(super) fn is_raft(plan: &Plan) -> bool {
     matches!(plan.register, Register::Raft { .. })
 }
 
-fn any_voter(plan: &Plan, random: &mut Random) -> usize {
+pub(super) fn any_voter(plan: &Plan, random: &mut Random) -> usize {
     random.below(plan.machines.len() as u64 | 1) as usize
 }
