@@ -129,7 +129,7 @@ impl Totals {
             shortfalls.push(format!("more than {MAX_EXCUSED_PERCENT} % of worlds were excused"));
         }
         if self.worlds >= MIN_WORLDS && is_default_selection {
-            let missed = self.coverage.missed();
+            let missed = self.coverage.missed().into_iter();
             shortfalls.extend(missed.map(|(kind, name)| format!("never reached: {kind}: {name}")));
         }
         shortfalls

@@ -265,7 +265,7 @@ impl Connection {
         now_ns: u64,
         segment: &Segment,
         sender: Sender,
-        coverage: &mut Coverage,
+        coverage: &Coverage,
     ) -> Result<Advance, String> {
         if self.reopened {
             coverage.count("service", "late cookie ACK reopened a connection");
@@ -390,7 +390,7 @@ impl Connection {
         &mut self,
         segment: &Segment,
         current: bool,
-        coverage: &mut Coverage,
+        coverage: &Coverage,
     ) -> Result<(), String> {
         if !segment.has(flags::ACK) {
             return Err("segment from the service lacks the ACK flag".to_owned());
@@ -471,7 +471,7 @@ impl Connection {
         &mut self,
         segment: &Segment,
         start: u64,
-        coverage: &mut Coverage,
+        coverage: &Coverage,
     ) -> Result<(), String> {
         let first = start + u64::from(segment.has(flags::SYN));
         let end = start + segment.len_seq();
@@ -542,7 +542,7 @@ impl Connection {
         now_ns: u64,
         segment: &Segment,
         start: u64,
-        coverage: &mut Coverage,
+        coverage: &Coverage,
     ) -> Result<(), String> {
         // Segments sent at the same instant belong to the same flight.
         let sends = |first: u64| segment.len_seq() > 0 && first == self.acked;

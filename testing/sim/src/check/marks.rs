@@ -54,7 +54,7 @@ impl Marks {
         ack: u64,
         current: bool,
         retransmitted: bool,
-        coverage: &mut Coverage,
+        coverage: &Coverage,
     ) -> Result<(), String> {
         let (echoes, reduced) = (segment.has(flags::ECE), segment.has(flags::CWR));
         let is_ect = segment.ecn != 0;
@@ -117,13 +117,7 @@ mod tests {
 
     fn accepts(marks: &mut Marks, segment: &Segment, retransmitted: bool) -> bool {
         marks
-            .check_sent(
-                segment,
-                u64::from(segment.ack),
-                true,
-                retransmitted,
-                &mut Coverage::default(),
-            )
+            .check_sent(segment, u64::from(segment.ack), true, retransmitted, &Coverage::default())
             .is_ok()
     }
 

@@ -204,7 +204,7 @@ impl Checker {
         mtu: u16,
         directive: &Directive,
         incarnation: u64,
-        coverage: &mut Coverage,
+        coverage: &Coverage,
     ) -> Result<Option<Promise>, String> {
         if is_from_service(frame) && !matches!(directive.role, Role::Primary(_)) {
             return Err("non-primary node sent a frame from a service address".to_owned());
@@ -321,7 +321,7 @@ impl Checker {
     }
 
     /// Adds the final state of each connection to the coverage table.
-    pub fn count_states(&self, coverage: &mut Coverage) {
+    pub fn count_states(&self, coverage: &Coverage) {
         for connection in self.connections.values() {
             let state = format!("{:?}", connection.state);
             coverage.count("final connection state", &state);

@@ -54,7 +54,7 @@ impl ActiveOpens {
             timestamps: segment.timestamps.map(|(value, echo)| (echo, value)),
             ..syn.clone()
         };
-        let uncounted = &mut Coverage::default();
+        let uncounted = &Coverage::default();
         if connection.check_sent(now_ns, &as_response, sender, uncounted).is_ok() {
             connection.on_received(segment);
             self.connections.insert(key, connection);
@@ -70,7 +70,7 @@ impl ActiveOpens {
         now_ns: u64,
         segment: &Segment,
         sender: Sender,
-        coverage: &mut Coverage,
+        coverage: &Coverage,
     ) -> Result<Advance, String> {
         let key = (segment.source, segment.destination);
         if segment.has(flags::SYN) {

@@ -44,7 +44,7 @@ impl<K: Copy + Ord> States<K> {
         kind: &'static str,
         origin: &str,
         now: impl Iterator<Item = (K, State)>,
-        coverage: &mut Coverage,
+        coverage: &Coverage,
     ) {
         let listed: Vec<_> = now.collect();
         if listed == self.listed {
@@ -52,7 +52,7 @@ impl<K: Copy + Ord> States<K> {
         }
         self.listed = listed;
         let now: BTreeMap<K, State> = self.listed.iter().copied().collect();
-        let mut count = |from: &str, to: State| {
+        let count = |from: &str, to: State| {
             if from != to.name() {
                 coverage.count(kind, &format!("{from} -> {}", to.name()));
             }
@@ -79,7 +79,7 @@ mod tests {
 
     #[test]
     fn counts_each_transition_once_including_close() {
-        let (mut states, mut coverage) = (States::default(), Coverage::default());
+        let (mut states, coverage) = (States::default(), Coverage::default());
         let samples: [&[(u8, State)]; 4] = [
             &[(1, State::SynReceived), (2, State::Established)],
             &[(1, State::Established), (2, State::Established)],
@@ -87,10 +87,10 @@ mod tests {
             &[(1, State::Closed)],
         ];
         for sample in samples {
-            states.sample("server", "LISTEN", sample.iter().copied(), &mut coverage);
+            states.sample("server", "LISTEN", sample.iter().copied(), &coverage);
         }
         states.clear();
-        states.sample("server", "LISTEN", [].into_iter(), &mut coverage);
+        states.sample("server", "LISTEN", [].into_iter(), &coverage);
         let expected = [
             ("LISTEN -> SYN-RECEIVED", 1),
             ("LISTEN -> ESTABLISHED", 1),

@@ -139,7 +139,7 @@ impl Line {
     }
 
     /// Sends a frame at `now_ns`, and applies the line's impairments to it.
-    pub fn pass(&mut self, now_ns: u64, mut frame: Frame, coverage: &mut Coverage) -> Delivery {
+    pub fn pass(&mut self, now_ns: u64, mut frame: Frame, coverage: &Coverage) -> Delivery {
         let mut delivery = Delivery::default();
         let waited_ns = self.free_ns.saturating_sub(now_ns);
         let Some(sent_ns) = self.queue(now_ns, frame.bytes.len(), coverage) else {
@@ -187,7 +187,7 @@ impl Line {
     }
 
     /// Marks an ECN-capable frame if the queue is above the threshold, or at random.
-    fn mark(&mut self, waited_ns: u64, frame: &mut Frame, coverage: &mut Coverage) {
+    fn mark(&mut self, waited_ns: u64, frame: &mut Frame, coverage: &Coverage) {
         let Conditions { mark, mark_above_bytes, bits_per_s, .. } = self.conditions;
         let above = bytes_within(waited_ns, bits_per_s) > mark_above_bytes.into();
         let is_ect = wire::ecn(&frame.bytes).is_some_and(|codepoint| codepoint != 0);
@@ -198,7 +198,7 @@ impl Line {
     }
 
     /// Enqueues a frame. Returns the time at which its last bit is sent, or `None` if the queue is full.
-    fn queue(&mut self, now_ns: u64, bytes: usize, coverage: &mut Coverage) -> Option<u64> {
+    fn queue(&mut self, now_ns: u64, bytes: usize, coverage: &Coverage) -> Option<u64> {
         let Conditions { bits_per_s, queue_bytes, .. } = self.conditions;
         if bits_per_s == 0 {
             return Some(now_ns);
@@ -248,9 +248,9 @@ mod tests {
 
     fn arrivals(conditions: Conditions, frames: usize) -> Vec<(u64, Frame)> {
         let mut line = Line::new(conditions, Random::new(3, 0));
-        let mut coverage = Coverage::default();
+        let coverage = Coverage::default();
         let frame = || Frame::new([&[0; 12][..], &[8, 0], &[1; 986]].concat());
-        (0..frames).flat_map(|_| line.pass(0, frame(), &mut coverage).arrives).collect()
+        (0..frames).flat_map(|_| line.pass(0, frame(), &coverage).arrives).collect()
     }
 
     #[test]
@@ -287,7 +287,7 @@ mod tests {
             bytes[14] = if kind == [8, 0] { 0x45 } else { 0x60 };
             wire::set_ecn(&mut bytes, codepoint);
             let passed = (0..4).flat_map(|_| {
-                line.pass(0, Frame::new(bytes.clone()), &mut Coverage::default()).arrives
+                line.pass(0, Frame::new(bytes.clone()), &Coverage::default()).arrives
             });
             passed.map(|(_, frame)| wire::ecn(&frame.bytes).unwrap()).collect::<Vec<_>>()
         };

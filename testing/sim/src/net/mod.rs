@@ -214,11 +214,11 @@ impl Network {
         self.lines.iter_mut().flatten().map(|(id, line)| (*id, line))
     }
 
-    pub fn send(&mut self, now_ns: u64, from: Station, frame: Frame, coverage: &mut Coverage) {
+    pub fn send(&mut self, now_ns: u64, from: Station, frame: Frame, coverage: &Coverage) {
         self.pass(now_ns, (from, Direction::Out), frame, coverage);
     }
 
-    fn pass(&mut self, now_ns: u64, line: LineId, frame: Frame, coverage: &mut Coverage) {
+    fn pass(&mut self, now_ns: u64, line: LineId, frame: Frame, coverage: &Coverage) {
         let Some(wire) = self.line(line) else { return };
         let delivery = wire.pass(now_ns, frame, coverage);
         for (at_ns, frame) in delivery.arrives {
@@ -250,7 +250,7 @@ impl Network {
     }
 
     /// Returns the next frame that has arrived at a station by `now_ns`.
-    pub fn arrived(&mut self, now_ns: u64, coverage: &mut Coverage) -> Option<(Station, Frame)> {
+    pub fn arrived(&mut self, now_ns: u64, coverage: &Coverage) -> Option<(Station, Frame)> {
         loop {
             let entry = self.in_flight.first_entry()?;
             if entry.key().0 > now_ns {
@@ -273,7 +273,7 @@ impl Network {
         }
     }
 
-    fn switch(&mut self, now_ns: u64, from: Station, frame: Frame, coverage: &mut Coverage) {
+    fn switch(&mut self, now_ns: u64, from: Station, frame: Frame, coverage: &Coverage) {
         let mac = |at: usize| -> Option<[u8; 6]> { frame.bytes.get(at..at + 6)?.try_into().ok() };
         let (Some(destination), Some(source)) = (mac(0), mac(6)) else { return };
         self.mac_table.insert(source, from);

@@ -257,7 +257,7 @@ impl World {
         let station = Station::Backend(index);
         for frame in machine.poll(self.now_ns, frame) {
             self.trace.frame(self.now_ns, station, Direction::Out, &frame, "");
-            self.network.send(self.now_ns, station, Frame::new(frame), &mut self.coverage);
+            self.network.send(self.now_ns, station, Frame::new(frame), &self.coverage);
         }
         let next_ns = machine.next_ns(self.now_ns).unwrap_or(u64::MAX);
         self.backends.due_ns[index] = next_ns.max(self.now_ns + 1);
@@ -378,7 +378,7 @@ impl World {
 
     /// Checks at the end that all client data that the service acknowledged has reached a backend, even if the client
     /// has since reset its connection or vanished.
-    pub(super) fn validate_acked_data(&mut self) -> CheckResult {
+    pub(super) fn validate_acked_data(&self) -> CheckResult {
         for (index, host) in self.hosts.iter().enumerate() {
             for (number, job) in host.jobs().into_iter().enumerate() {
                 let Work::Exchange(exchange) = job.plan().work else { continue };
@@ -414,7 +414,7 @@ impl World {
 
     /// Checks at the end that each exchange reached exactly one backend, which received all of it unless the client
     /// aborted.
-    pub(super) fn validate_exchanges(&mut self) -> CheckResult {
+    pub(super) fn validate_exchanges(&self) -> CheckResult {
         let mut jobs = BTreeMap::new();
         for (index, host) in self.hosts.iter().enumerate() {
             for (number, job) in host.jobs().into_iter().enumerate() {

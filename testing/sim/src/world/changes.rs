@@ -2,11 +2,12 @@
 
 use contract::Role;
 use controlplane::{Action, Event, FileStamp, History, Origin, Target};
+use engine::settings::PoolSettings;
 
 use super::record::Impact;
 use super::{CheckResult, World};
 use crate::node::NAMES;
-use crate::plan::Machine;
+use crate::plan::{Machine, Plan};
 use crate::time::{MS, US};
 
 /// What a machine has on disk besides its file, and what its process has prepared for a restart.
@@ -20,6 +21,31 @@ pub(super) struct Changes {
     loaded: Option<Machine>,
     /// When the next action may be executed, since the daemon's thread needs time for it.
     pub busy_until_ns: u64,
+}
+
+/// What the operators' edits of the nodes' files permit.
+pub(super) struct Edits {
+    originals: Vec<Machine>,
+    /// The number of further conversions that the edits so far may cause.
+    conversions_left: usize,
+    /// Whether an operator has edited a file that lacked the latest edition.
+    may_go_back: bool,
+}
+
+impl Edits {
+    pub fn new(plan: &Plan) -> Edits {
+        Edits { originals: plan.machines.clone(), conversions_left: 0, may_go_back: false }
+    }
+
+    /// Returns a machine as it was before any edit.
+    pub fn original(&self, index: usize) -> &Machine {
+        &self.originals[index]
+    }
+
+    /// Returns the first pool as it was before any edit.
+    pub fn original_pool(&self) -> Option<&PoolSettings> {
+        self.originals[0].shard.pools.first()
+    }
 }
 
 impl World {
@@ -36,10 +62,16 @@ impl World {
     pub(super) fn replace_file(&mut self, index: usize, file: Machine) {
         if file.source() != self.plan.machines[index].source() {
             self.nodes[index].changes.file_changed_ms = self.wall_clock_ms(index);
-            self.may_go_back |= self.plan.machines.iter().any(|other| other.edition > file.edition);
-            self.conversions_left += self.plan.groups().len();
+            self.edits.may_go_back |=
+                self.plan.machines.iter().any(|other| other.edition > file.edition);
+            self.edits.conversions_left += self.plan.groups().len();
         }
         self.plan.machines[index] = file;
+    }
+
+    pub(super) fn restore_original_file(&mut self, index: usize) {
+        self.edits.may_go_back = true;
+        self.replace_file(index, self.edits.original(index).clone());
     }
 
     /// Replaces a node's file, and reloads or restarts the node.
@@ -88,7 +120,7 @@ impl World {
         node.changes.busy_until_ns = self.now_ns + self.random.magnitude(1, 30_000) * US;
         let resolve = |target: &Target| match target {
             Target::Offer(number) => process.loaded(*number).clone(),
-            Target::Peer(peer) => self.originals[index].with_source(&peer.source),
+            Target::Peer(peer) => self.edits.originals[index].with_source(&peer.source),
         };
         match action {
             Action::Store => node.storing = Some(process.request(|node, _| node.history().clone())),
@@ -108,7 +140,7 @@ impl World {
             Action::Offer(_, peer) => {
                 self.coverage.count("changes", "a node caught up with a newer configuration");
                 self.record.add(Impact::Disturbance, self.now_ns..self.now_ns);
-                self.conversions_left += self.plan.groups().len();
+                self.edits.conversions_left += self.plan.groups().len();
                 process.offer(&resolve(&Target::Peer(peer)), None, Origin::Peer);
                 self.offer_own_file(index);
             }
@@ -143,7 +175,7 @@ impl World {
         }
         match matches!(role, Role::Primary(_))
             && edition < node.changes.stored_edition
-            && !self.may_go_back
+            && !self.edits.may_go_back
         {
             true => Err(format!("node {index} serves with an outdated file")),
             false => Ok(()),
@@ -166,8 +198,8 @@ impl World {
             && self.nodes_differ(0, index, to.as_str())
         {
             self.coverage.count("changes", "a switchover converted the state");
-            self.conversions_left =
-                self.conversions_left.checked_sub(1).ok_or("more conversions than edits")?;
+            self.edits.conversions_left =
+                self.edits.conversions_left.checked_sub(1).ok_or("more conversions than edits")?;
         }
         Ok(())
     }

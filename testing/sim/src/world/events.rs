@@ -8,6 +8,24 @@ use worker::Event;
 use super::{CheckResult, World};
 use crate::node::Process;
 
+/// The events that must have been reported if the world has their cause.
+#[derive(Default)]
+pub(super) struct Reported {
+    has_divergence: bool,
+    /// The time at which a node last became a primary.
+    promoted_ns: u64,
+}
+
+impl Reported {
+    pub fn has_divergence(&self) -> bool {
+        self.has_divergence
+    }
+
+    pub fn has_promotion_after(&self, at_ns: u64) -> bool {
+        self.promoted_ns > at_ns
+    }
+}
+
 impl World {
     pub(super) fn record_decision(&mut self, index: usize, decision: &Decision) {
         self.trace.note(self.now_ns, format_args!("node {index}: {decision}"));
@@ -43,7 +61,7 @@ impl World {
         Ok(())
     }
 
-    pub(super) fn record_crash(&mut self, group: usize, process: &Process) {
+    pub(super) fn record_crash(&self, group: usize, process: &Process) {
         let role = match process.role(group) {
             Role::Spare => "crash of a spare",
             Role::Joining => "crash of a joining node",
@@ -59,13 +77,13 @@ impl World {
         match event {
             Event::DigestMismatch(mismatch) if self.plan.diverges.is_some() => {
                 self.coverage.count("faults", "divergence detected");
-                self.divergence_seen = true;
+                self.reported.has_divergence = true;
                 self.trace.note(self.now_ns, mismatch);
                 Ok(())
             }
             Event::DigestMismatch(mismatch) => Err(format!("node {index}: {mismatch}")),
             Event::LogApplied { .. } => {
-                self.promoted_ns = self.now_ns;
+                self.reported.promoted_ns = self.now_ns;
                 let Some(process) = &self.nodes[index].process else { return Ok(()) };
                 let result = process.check().and_then(|()| process.check_snapshots());
                 result.map_err(|message| format!("node {index} after takeover: {message}"))

@@ -6,7 +6,7 @@ use super::followups::Followups;
 use super::record::Impact;
 use super::register::{FenceEvent, Registers};
 use super::{CheckResult, World};
-use crate::net::{Conditions, Direction, Station};
+use crate::net::{Conditions, Direction, LineId, Network, Station};
 use crate::node::Process;
 use crate::node::nic::Limits;
 use crate::node::trigger::Halt;
@@ -24,6 +24,26 @@ pub(super) enum Repair {
     Claim,
     Routing,
     Misconfig,
+}
+
+/// The active faults of the network's lines.
+#[derive(Default)]
+pub(super) struct LineFaults {
+    ends: Vec<(u64, LineId)>,
+}
+
+impl LineFaults {
+    pub fn next_ns(&self) -> Option<u64> {
+        self.ends.iter().map(|(at_ns, _)| *at_ns).min()
+    }
+
+    fn end_due(&mut self, now_ns: u64, network: &mut Network) {
+        for (_, id) in self.ends.extract_if(.., |(at_ns, _)| *at_ns <= now_ns) {
+            if let Some(line) = network.line(id) {
+                line.reset();
+            }
+        }
+    }
 }
 
 impl World {
@@ -266,28 +286,20 @@ impl World {
 
     pub(super) fn impair_line(
         &mut self,
-        id: (Station, Direction),
+        id: LineId,
         for_ns: u64,
         change: impl FnOnce(&mut Conditions),
     ) {
         if let Some(line) = self.network.line(id) {
             line.set(change);
-            self.line_resets.push((self.now_ns + for_ns, id));
+            self.line_faults.ends.push((self.now_ns + for_ns, id));
         }
     }
 
     /// Reverts the faults whose duration has expired.
     pub(super) fn repair(&mut self) {
         let now_ns = self.now_ns;
-        let network = &mut self.network;
-        self.line_resets.retain(|(at_ns, id)| {
-            if *at_ns <= now_ns
-                && let Some(line) = network.line(*id)
-            {
-                line.reset();
-            }
-            *at_ns > now_ns
-        });
+        self.line_faults.end_due(now_ns, &mut self.network);
         for index in 0..self.nodes.len() {
             let node = &mut self.nodes[index];
             if node.repairs.is_empty() {
@@ -323,7 +335,7 @@ impl World {
     }
 
     /// Checks that a primary has switched over after losing its second network.
-    pub(super) fn check_network_switchover(&mut self) -> super::CheckResult {
+    pub(super) fn check_network_switchover(&self) -> super::CheckResult {
         if !self.plan.machines[0].second_network.is_some_and(|network| network.expects_switchover) {
             return Ok(());
         }
@@ -339,7 +351,7 @@ impl World {
     pub(super) fn end_faults(&mut self) {
         self.trace.note(self.now_ns, "all faults ended");
         self.followups = Followups::default();
-        self.line_resets.clear();
+        self.line_faults.ends.clear();
         self.registers.recover();
         self.backends.recover(self.now_ns);
         self.network.lines().for_each(|(_, line)| line.reset());

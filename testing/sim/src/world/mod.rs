@@ -47,35 +47,29 @@ mod voters;
 
 use std::collections::VecDeque;
 use std::panic::{self, AssertUnwindSafe};
-use std::sync::Arc;
 
 use contract::MAX_GROUPS;
 use controlplane::{History, NodeId};
-use engine::settings::Balance;
-use rustls::client::ClientSessionMemoryCache;
 
 use crate::check::Checker;
-use crate::check::ciphertext::Ciphertext;
 use crate::check::forwarded::Forwarded;
-use crate::check::opened::ActiveOpens;
-use crate::check::states::States;
 use crate::coverage::Coverage;
 use crate::crypto;
 use crate::host::Host;
-use crate::host::tls::Tickets;
 use crate::host::work::Job;
-use crate::net::{Direction, Ecmp, Network, Station};
+use crate::net::{Ecmp, Network};
 use crate::node::{Process, Reply};
 use crate::panics;
 use crate::plan::misconfig::Misconfig;
-use crate::plan::{Fault, Machine, Plan, features};
+use crate::plan::{Fault, Plan, features};
 use crate::time::{MS, S};
 use crate::trace::Trace;
 use backends::Backends;
-use changes::Changes;
+use changes::{Changes, Edits};
+use events::Reported;
 pub use excuse::Excuse;
 pub use expected::expect;
-use faults::Repair;
+use faults::{LineFaults, Repair};
 use followups::Followups;
 use group_state::GroupState;
 use outage::OutageState;
@@ -84,6 +78,9 @@ use promises::Sample;
 use random::Random;
 use record::FaultRecord;
 use register::Registers;
+use routed::RouteGap;
+use step::Steps;
+use tls::TlsState;
 use unit::Unit;
 use upgrades::Upgrade;
 
@@ -140,12 +137,7 @@ struct Node {
 /// One simulated cluster with its clients, backends and network.
 pub struct World {
     plan: Plan,
-    /// The machines before their files were edited.
-    originals: Vec<Machine>,
-    /// The number of further conversions that the edits so far may cause.
-    conversions_left: usize,
-    /// Whether an operator has edited a file that lacked the latest edition.
-    may_go_back: bool,
+    edits: Edits,
     rollback: Option<rollback::Rollback>,
     upgrade: Option<Upgrade>,
     now_ns: u64,
@@ -154,7 +146,6 @@ pub struct World {
     host_due_ns: Vec<u64>,
     /// Whether each client host has permanently disappeared.
     vanished: Vec<bool>,
-    client_states: Vec<States<u16>>,
     network: Network,
     registers: Registers,
     groups: Vec<GroupState>,
@@ -166,24 +157,13 @@ pub struct World {
     coverage: Coverage,
     trace: Trace,
     checker: Checker,
-    ciphertext: Ciphertext,
-    /// The session tickets of each client host.
-    tickets: Vec<Tickets>,
-    /// The time at which a node last became a primary.
-    promoted_ns: u64,
-    /// The balancing algorithm of the first pool before any reload.
-    initial_balance: Option<Balance>,
-    initial_sticky_us: u64,
-    /// Checks the connections of clients that run our engine, from the client's side.
-    clients: ActiveOpens,
+    tls: TlsState,
+    reported: Reported,
+    steps: Steps,
     backends: Backends,
-    /// The end time and line of each active network fault.
-    line_resets: Vec<(u64, (Station, Direction))>,
+    line_faults: LineFaults,
     formed_ns: Option<u64>,
-    /// In routed mode, since when the router has lacked a route that a node could provide.
-    unrouted_since_ns: Option<u64>,
-    divergence_seen: bool,
-    iterations: u64,
+    route_gap: RouteGap,
     /// The time from which the world counts as idle. It is `u64::MAX` until the faults have ended.
     idle_from_ns: u64,
 }
@@ -220,25 +200,16 @@ impl World {
         let mut network = Network::new(seed, &plan.lines);
         network.ecmp = plan.routed.map(Ecmp::new);
         World {
-            originals: plan.machines.clone(),
-            conversions_left: 0,
-            may_go_back: false,
+            edits: Edits::new(&plan),
             rollback: None,
             upgrade: None,
             now_ns: 0,
             nodes: plan.machines.iter().map(|_| node()).collect(),
             host_due_ns: vec![0; hosts.len()],
             vanished: vec![false; hosts.len()],
-            client_states: vec![States::default(); hosts.len()],
-            tickets: hosts.iter().map(|_| Arc::new(ClientSessionMemoryCache::new(64))).collect(),
-            ciphertext: Ciphertext::default(),
-            promoted_ns: 0,
-            initial_balance: plan.machines[0].shard.pools.first().map(|pool| pool.balance),
-            initial_sticky_us: plan.machines[0]
-                .shard
-                .pools
-                .first()
-                .map_or(0, |pool| pool.sticky_us),
+            tls: TlsState::new(hosts.len()),
+            reported: Reported::default(),
+            steps: Steps::new(hosts.len()),
             hosts,
             network,
             registers: Registers::new(&plan),
@@ -261,13 +232,10 @@ impl World {
                 (plan.forwards() && !plan.is_direct())
                     .then(|| Forwarded::new(plan.machines[0].mtu, plan.backends[0].proxy_header)),
             ),
-            clients: ActiveOpens::default(),
             backends: Backends::new(seed, &plan.backends),
-            line_resets: Vec::new(),
+            line_faults: LineFaults::default(),
             formed_ns: None,
-            unrouted_since_ns: None,
-            divergence_seen: false,
-            iterations: 0,
+            route_gap: RouteGap::default(),
             idle_from_ns: u64::MAX,
             plan,
         }
@@ -288,7 +256,7 @@ impl World {
             self.trace.note(self.now_ns, format_args!("FAILED: {}", failure.message));
         }
         self.count_tls_coverage();
-        self.checker.count_states(&mut self.coverage);
+        self.checker.count_states(&self.coverage);
         let excuses: Vec<_> = self.groups.iter().map(|group| Some(group.excuse?.0)).collect();
         let unchecked = excuses.iter().flatten().next().filter(|_| !self.outage.is_accounted_for);
         let excuse = unchecked.map(|it| it.name()).or(self.progress.excuse);
@@ -379,7 +347,7 @@ impl World {
 
         let job = job.clone();
         self.expect_stream(host, &job);
-        self.hosts[host].start(Job::new(job, host, self.now_ns, &self.tickets[host]));
+        self.hosts[host].start(Job::new(job, host, self.now_ns, self.tls.tickets(host)));
         self.host_due_ns[host] = self.now_ns;
         true
     }

@@ -66,7 +66,7 @@ impl World {
     pub(super) fn start_node(&mut self, index: usize, misconfig: Option<Misconfig>) {
         let history = self.nodes[index].changes.history.clone().at_start(self.file_stamp(index));
         self.nodes[index].unit = Unit::default();
-        match history.newer_source().map(|source| self.originals[index].with_source(source)) {
+        match history.newer_source().map(|source| self.edits.original(index).with_source(source)) {
             Some(newer) => {
                 self.coverage.count("changes", "a node ignored its outdated file");
                 self.resume_node(index, &newer, history);

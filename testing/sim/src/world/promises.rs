@@ -27,7 +27,7 @@ pub(super) struct Sample {
 impl World {
     /// Checks that the other in-sync nodes could keep a promise that `sender` has just made, if `sender` crashed now.
     pub(super) fn check_promise(
-        &mut self,
+        &self,
         group: usize,
         sender: usize,
         promise: &Promise,
@@ -60,7 +60,7 @@ impl World {
     }
 
     fn check_promise_among(
-        &mut self,
+        &self,
         group: usize,
         others: Vec<usize>,
         sender: usize,
@@ -90,7 +90,7 @@ impl World {
     /// Checks that every set of nodes large enough for a takeover includes one that can keep the promise. A dead node
     /// counts as such a node, since it may have confirmed the log.
     fn check_promise_by_majority(
-        &mut self,
+        &self,
         group: usize,
         others: &[usize],
         sender: usize,
@@ -128,7 +128,7 @@ impl World {
     }
 
     fn check_promise_on(
-        &mut self,
+        &self,
         group: usize,
         other: usize,
         sender: usize,
@@ -182,7 +182,7 @@ impl World {
             Role::Primary(GateMode::Open) => LONE_PRIMARY_TRANSITIONS,
         };
         let states = process.shards_of(group).flat_map(|shard| shard.states());
-        seen.states.sample(kind, "LISTEN", states, &mut self.coverage);
+        seen.states.sample(kind, "LISTEN", states, &self.coverage);
     }
 }
 

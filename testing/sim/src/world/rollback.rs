@@ -26,8 +26,7 @@ pub(super) struct Rollback {
 
 impl World {
     pub(super) fn roll_back(&mut self, index: usize) {
-        self.may_go_back = true;
-        self.replace_file(index, self.originals[index].clone());
+        self.restore_original_file(index);
         let file = FileStamp { changed_ms: self.wall_clock_ms(index), ..self.file_stamp(index) };
         let is_alone = self.processes().count() == 1;
 

@@ -9,6 +9,24 @@ use crate::plan::is_vip;
 use crate::time::S;
 use crate::wire::Header;
 
+/// Measures how long the router has lacked a route that a node could provide.
+#[derive(Default)]
+pub(super) struct RouteGap {
+    since_ns: Option<u64>,
+}
+
+impl RouteGap {
+    fn check(&mut self, now_ns: u64, is_missing: bool) -> CheckResult {
+        self.since_ns = is_missing.then(|| self.since_ns.unwrap_or(now_ns));
+        if self.since_ns.is_some_and(|since_ns| now_ns > since_ns + S) {
+            return Err(
+                "the router has had no route for a second, although a node could stand in".into()
+            );
+        }
+        Ok(())
+    }
+}
+
 impl World {
     pub(super) fn has_session(&self, node: usize) -> bool {
         self.nodes.get(node).is_some_and(|node| {
@@ -61,14 +79,7 @@ impl World {
         let is_missing = can_stand_in
             && connected()
                 .all(|(_, process)| process.routes(self.now_ns) != host::Routes::Exported);
-        self.unrouted_since_ns = is_missing.then(|| self.unrouted_since_ns.unwrap_or(self.now_ns));
-        match self.unrouted_since_ns {
-            Some(since_ns) if self.now_ns > since_ns + S => {
-                Err("the router has had no route for a second, although a node could stand in"
-                    .into())
-            }
-            _ => Ok(()),
-        }
+        self.route_gap.check(self.now_ns, is_missing)
     }
 
     /// Checks that a primary that may send SYNs has left no node with a lease behind.

@@ -5,7 +5,9 @@ use contract::{Directive, Epoch, Role};
 use super::record::Impact;
 use super::{CheckResult, World};
 use crate::check::connection::Sender;
+use crate::check::opened::ActiveOpens;
 use crate::check::segment::Segment;
+use crate::check::states::States;
 use crate::coverage::Coverage;
 use crate::host::Host;
 use crate::host::work::JobResult;
@@ -22,6 +24,24 @@ const AWAKE_NS: u64 = 50 * MS;
 const MAX_ITERATIONS: u64 = 20_000_000;
 /// The sender identity of every client. Clients never restart or fail over, so it is constant.
 const CLIENT: Sender = Sender { epoch: 1, incarnation: 1 };
+
+/// What the checks of each step remember.
+pub(super) struct Steps {
+    iterations: u64,
+    /// Checks the connections of clients that run our engine, from the client's side.
+    client_opens: ActiveOpens,
+    client_states: Vec<States<u16>>,
+}
+
+impl Steps {
+    pub fn new(hosts: usize) -> Steps {
+        Steps {
+            iterations: 0,
+            client_opens: ActiveOpens::default(),
+            client_states: vec![States::default(); hosts],
+        }
+    }
+}
 
 impl World {
     pub(super) fn run_until(&mut self, at_ns: u64) -> CheckResult {
@@ -67,7 +87,7 @@ impl World {
             .chain(self.registers.next_ns())
             .chain(self.followups.next_ns())
             .chain(self.backends.next_ns(self.now_ns))
-            .chain(self.line_resets.iter().map(|(at_ns, _)| *at_ns))
+            .chain(self.line_faults.next_ns())
             .chain(self.nodes.iter().filter_map(|node| Some(node.repairs.front()?.0)))
             .chain(self.nodes.iter().filter_map(|node| node.unit.next_ns()))
             .min();
@@ -76,7 +96,7 @@ impl World {
     }
 
     fn deliver(&mut self) -> CheckResult {
-        while let Some((location, frame)) = self.network.arrived(self.now_ns, &mut self.coverage) {
+        while let Some((location, frame)) = self.network.arrived(self.now_ns, &self.coverage) {
             let note = match location {
                 Station::Host(host) if self.vanished[host] => "  (gone)",
                 Station::Host(host) => {
@@ -84,7 +104,7 @@ impl World {
                         && let (false, Ok(Some(segment))) =
                             (frame.damaged, Segment::parse(&frame.bytes))
                     {
-                        self.clients.on_received(self.now_ns, &segment, CLIENT);
+                        self.steps.client_opens.on_received(self.now_ns, &segment, CLIENT);
                     }
                     if !frame.damaged {
                         self.progress.record(
@@ -177,7 +197,7 @@ impl World {
             }
         };
         checked.map_err(|error| format!("fast path of node {index}: {error}"))?;
-        self.network.send(now_ns, location, Frame::new(sent), &mut self.coverage);
+        self.network.send(now_ns, location, Frame::new(sent), &self.coverage);
         Ok(true)
     }
 
@@ -202,20 +222,21 @@ impl World {
             if host.uses_engine()
                 && let Some(segment) = Segment::parse(&frame)?
             {
-                let uncounted = &mut Coverage::default();
-                let checked = self.clients.check_sent(self.now_ns, &segment, CLIENT, uncounted);
+                let uncounted = &Coverage::default();
+                let checked =
+                    self.steps.client_opens.check_sent(self.now_ns, &segment, CLIENT, uncounted);
                 checked.map_err(|error| {
                     format!("client {index}: {error}\n  {}", segment.describe())
                 })?;
             }
-            self.network.send(self.now_ns, location, Frame::new(frame), &mut self.coverage);
+            self.network.send(self.now_ns, location, Frame::new(frame), &self.coverage);
         }
         let kind = match host {
             Host::Smoltcp(_) => "transitions on a client with smoltcp",
             Host::Engine(_) => "transitions on a client with our engine",
         };
         let states = host.states().into_iter();
-        self.client_states[index].sample(kind, "CLOSED", states, &mut self.coverage);
+        self.steps.client_states[index].sample(kind, "CLOSED", states, &self.coverage);
         let next_ns = host.next_ns(self.now_ns).unwrap_or(u64::MAX);
         self.host_due_ns[index] = next_ns.max(self.now_ns + 1);
         for job in host.jobs() {
@@ -227,8 +248,8 @@ impl World {
     }
 
     fn run_node(&mut self, index: usize) -> CheckResult {
-        self.iterations += 1;
-        if self.iterations > MAX_ITERATIONS {
+        self.steps.iterations += 1;
+        if self.steps.iterations > MAX_ITERATIONS {
             return Err(format!("node {index} never becomes idle"));
         }
         let fuse = self.nodes[index].process.as_ref().map(|run| &run.trigger);
@@ -283,7 +304,7 @@ impl World {
             if matches!(location, Station::Lan(_)) && verdict.is_ok() {
                 verdict = self.check_sent(index, at_ns, &bytes);
             }
-            self.network.send(at_ns, location, Frame::new(bytes), &mut self.coverage);
+            self.network.send(at_ns, location, Frame::new(bytes), &self.coverage);
         }
         verdict.map_err(|error| format!("node {index}: {error}"))?;
         for event in outcome.events {
@@ -360,8 +381,7 @@ impl World {
             ..*run.directive(group)
         };
         let run = run.incarnation.0;
-        let promise =
-            self.checker.node_sent(at_ns, frame, mtu, &directive, run, &mut self.coverage)?;
+        let promise = self.checker.node_sent(at_ns, frame, mtu, &directive, run, &self.coverage)?;
         if let Some(latest) = self.checker.latest_promise.take() {
             self.nodes[index].seen[group].promise = Some(latest);
         }

@@ -168,7 +168,7 @@ impl World {
             .map(|_| format!("group {group} did not return to its home node"))
     }
 
-    pub(super) fn note_summaries(&mut self, node_summaries: &[(usize, Vec<Summary>)]) {
+    pub(super) fn note_summaries(&self, node_summaries: &[(usize, Vec<Summary>)]) {
         for summary in node_summaries.iter().flat_map(|(_, summaries)| summaries) {
             for (name, count) in summary.counters.iter() {
                 self.coverage.add("worker counters", name, count);
@@ -196,7 +196,7 @@ impl World {
         let joined = summaries.any(|summary| summary.counters.shards_taken > 0);
         let uninterrupted =
             self.nodes.iter().all(|node| node.starts == 1 && node.process.is_some()) && !joined;
-        if self.divergence_seen
+        if self.reported.has_divergence()
             || !uninterrupted
             || self.checker.replicated < MIN_SEGMENTS_TO_DIVERGE
         {

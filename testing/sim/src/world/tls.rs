@@ -1,12 +1,34 @@
 //! The checks and allowed connection losses that apply only to connections with TLS.
 
+use std::sync::Arc;
+
 use engine::buffer::BLOCK_BYTES;
 use engine::tls::TlsFailure;
+use rustls::client::ClientSessionMemoryCache;
 
 use super::{CheckResult, World};
+use crate::check::ciphertext::Ciphertext;
 use crate::check::segment::Segment;
+use crate::host::tls::Tickets;
 use crate::host::work::Job;
 use crate::plan::{AMPLE_BLOCKS, Register, is_vip};
+
+pub(super) struct TlsState {
+    ciphertext: Ciphertext,
+    /// The session tickets of each client host.
+    tickets: Vec<Tickets>,
+}
+
+impl TlsState {
+    pub fn new(hosts: usize) -> TlsState {
+        let tickets = (0..hosts).map(|_| Arc::new(ClientSessionMemoryCache::new(64))).collect();
+        TlsState { ciphertext: Ciphertext::default(), tickets }
+    }
+
+    pub fn tickets(&self, host: usize) -> &Tickets {
+        &self.tickets[host]
+    }
+}
 
 impl World {
     /// Checks a frame that a node sends for reuse of a nonce.
@@ -24,7 +46,7 @@ impl World {
                 && !self.plan.backend_addresses().any(|ip| ip == segment.destination.0)
         };
         let segment = Segment::parse(frame).ok().flatten().filter(is_tls);
-        segment.map_or(Ok(()), |segment| self.ciphertext.check(&segment))
+        segment.map_or(Ok(()), |segment| self.tls.ciphertext.check(&segment))
     }
 
     /// Returns the reason why a connection with TLS is allowed to be lost, if there is one.
@@ -58,7 +80,8 @@ impl World {
     pub(super) fn check_tls_loss_reported(&self, job: &Job) -> CheckResult {
         let mut shards = self.processes().flat_map(|(_, process)| process.shards());
         let is_counted = |(failure, count)| failure == TlsFailure::Memory && count > 0;
-        if self.may_interrupt_handshake(job) && self.promoted_ns > job.times.started_ns
+        if self.may_interrupt_handshake(job)
+            && self.reported.has_promotion_after(job.times.started_ns)
             || self.may_exhaust_memory()
                 && shards.any(|shard| shard.tls_counts().failures().any(is_counted))
         {
@@ -70,7 +93,7 @@ impl World {
         ))
     }
 
-    pub(super) fn count_tls_coverage(&mut self) {
+    pub(super) fn count_tls_coverage(&self) {
         for job in self.hosts.iter().flat_map(|host| host.jobs()) {
             let Some((plan, client)) = job.plan().tls.zip(job.tls()) else { continue };
             let version = if plan.is_tls12 { "1.2" } else { "1.3" };

@@ -83,7 +83,7 @@ impl World {
     }
 
     /// Counts the switchovers between releases, and what they have carried.
-    pub(super) fn count_upgrade(&mut self, index: usize, event: &Event) {
+    pub(super) fn count_upgrade(&self, index: usize, event: &Event) {
         let Event::HandedOver { to, .. } = event else { return };
         let successor = self.processes().find(|(other, _)| NAMES[*other] == to.as_str());
         let (Some(old), Some((_, new))) = (&self.nodes[index].process, successor) else { return };

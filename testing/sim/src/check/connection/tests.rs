@@ -114,7 +114,7 @@ fn late_duplicate_syn_opens_new_connection_after_close() {
     fixture.receives(&incoming(102, 0, 7));
     assert_eq!(fixture.connection.state, State::Closed);
     let mut without = fixture.connection.clone();
-    let result = without.check_sent(9 * MS, &response(77), FIRST, &mut Coverage::default());
+    let result = without.check_sent(9 * MS, &response(77), FIRST, &Coverage::default());
     assert!(result.is_err(), "no new SYN was received");
     fixture.receives(&syn());
     assert!(fixture.sends(&response(77)).is_ok());

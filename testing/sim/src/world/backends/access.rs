@@ -81,7 +81,7 @@ impl World {
     }
 
     /// Checks all connections at the end. No fault excuses a violation.
-    pub(in crate::world) fn validate_access(&mut self) -> CheckResult {
+    pub(in crate::world) fn validate_access(&self) -> CheckResult {
         for job in self.hosts.iter().flat_map(|host| host.jobs()) {
             let verdicts = self.verdicts(job);
             self.check_access(job, &verdicts).map_err(|error| {

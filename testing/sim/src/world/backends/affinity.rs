@@ -10,7 +10,7 @@ impl World {
     }
 
     /// Only a health check or an operator may move a client. Refusals, limits and failovers must not.
-    pub(in crate::world) fn validate_affinity(&mut self) -> CheckResult {
+    pub(in crate::world) fn validate_affinity(&self) -> CheckResult {
         if !self.pins_clients(0) || self.backends.is_reweighted || self.plan.has_health_checks() {
             return Ok(());
         }

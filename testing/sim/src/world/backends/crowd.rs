@@ -30,7 +30,7 @@ impl World {
     }
 
     /// Must run while the clients are still silent, because any segment would reveal the end too.
-    pub(in crate::world) fn check_crowd_was_reset(&mut self) -> CheckResult {
+    pub(in crate::world) fn check_crowd_was_reset(&self) -> CheckResult {
         if self.plan.crowd != Some(Crowd::Reset) || !self.backends.is_reweighted {
             return Ok(());
         }

@@ -109,7 +109,7 @@ impl World {
     }
 
     /// Checks at the end that no group exceeded a limit or chose a backend that was not the least loaded.
-    pub(in crate::world) fn validate_limits(&mut self) -> CheckResult {
+    pub(in crate::world) fn validate_limits(&self) -> CheckResult {
         let Some(service) = self.relay_service().filter(|_| self.plan.has_exchanges()) else {
             return Ok(());
         };
@@ -151,7 +151,7 @@ impl World {
 
     /// Returns whether only the connection counts and configured weights determined the choices until `at_ns`.
     fn balances_by_least(&self, at_ns: u64) -> bool {
-        self.initial_balance == Some(Balance::Least)
+        self.edits.original_pool().is_some_and(|pool| pool.balance == Balance::Least)
             && !self.is_sticky()
             && self.record.edition_at(at_ns) == 0
             && self.capacity().is_none()

@@ -123,7 +123,7 @@ impl World {
 
     /// Checks at the end that no POST reached the backends twice, and that no request was served twice without a
     /// failure.
-    pub(in crate::world) fn validate_sessions(&mut self) -> CheckResult {
+    pub(in crate::world) fn validate_sessions(&self) -> CheckResult {
         let Some(index) = self.plan.replay_pool() else { return Ok(()) };
         let pool = self.plan.backends_of(index);
         let mut posts = BTreeSet::new();

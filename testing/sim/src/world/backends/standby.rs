@@ -49,7 +49,7 @@ impl World {
     }
 
     /// Checks at the end that the right backends are stale, and that all shards agree.
-    pub(in crate::world) fn validate_standby(&mut self) -> CheckResult {
+    pub(in crate::world) fn validate_standby(&self) -> CheckResult {
         let Some((index, options)) = self.plan.machines[0].standby() else { return Ok(()) };
         self.count_standby_coverage(index as u16);
         if self.plan.groups().any(|group| self.is_lost(group)) {
@@ -98,7 +98,7 @@ impl World {
         completed.find(|request| !served().any(|served| served.has(request))).copied()
     }
 
-    fn count_standby_coverage(&mut self, pool: u16) {
+    fn count_standby_coverage(&self, pool: u16) {
         for job in self.hosts.iter().flat_map(|host| host.jobs()) {
             let Work::Session(session) = &job.plan().work else { continue };
             let lost =

@@ -24,10 +24,14 @@ struct Visit<'a> {
 
 impl World {
     pub(super) fn is_sticky(&self) -> bool {
-        self.initial_sticky_us > 0
+        self.original_sticky_us() > 0
     }
 
-    pub(in crate::world) fn validate_stickiness(&mut self) -> CheckResult {
+    fn original_sticky_us(&self) -> u64 {
+        self.edits.original_pool().map_or(0, |pool| pool.sticky_us)
+    }
+
+    pub(in crate::world) fn validate_stickiness(&self) -> CheckResult {
         if !self.is_sticky() || self.is_lost(0) {
             return Ok(());
         }
@@ -75,7 +79,7 @@ impl World {
         earlier: &Visit<'_>,
         later: &Visit<'_>,
     ) -> Result<Option<&'static str>, String> {
-        let remembered_ns = (self.initial_sticky_us * 1000).saturating_sub(CLOCK_ERROR_NS);
+        let remembered_ns = (self.original_sticky_us() * 1000).saturating_sub(CLOCK_ERROR_NS);
         let is_concurrent = later.job.times.started_ns <= earlier.accepted_ns;
 
         let excuse = if later.accepted_ns >= earlier.open_until_ns + remembered_ns {

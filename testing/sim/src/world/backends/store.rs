@@ -41,7 +41,7 @@ impl World {
     }
 
     /// Checks all reads, and the data of the backends that the nodes consider `current`.
-    pub(super) fn validate_store(&mut self, current: &[usize]) -> CheckResult {
+    pub(super) fn validate_store(&self, current: &[usize]) -> CheckResult {
         for host in 0..self.hosts.len() {
             let (mut written, mut reads) = (0, 0);
             for (job, request) in self.store_jobs(host).filter(|(job, _)| job.progress().1 > 0) {

@@ -8,7 +8,7 @@ const OPAQUE_EDITION: usize = 2;
 
 impl World {
     /// Checks all connections at the end. No fault excuses a violation.
-    pub(in crate::world) fn validate_sources(&mut self) -> CheckResult {
+    pub(in crate::world) fn validate_sources(&self) -> CheckResult {
         let mut reached = Vec::new();
         for job in self.hosts.iter().flat_map(|host| host.jobs()) {
             let own = self.hosts[job.host].local_endpoint(0).0;

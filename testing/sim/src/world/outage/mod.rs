@@ -116,7 +116,7 @@ impl World {
             && !self.has_split_brain()
     }
 
-    fn check_backup_faults(&mut self, outage: &Outage) -> CheckResult {
+    fn check_backup_faults(&self, outage: &Outage) -> CheckResult {
         let spares_primaries = outage.phase == Phase::Steady
             && outage.without_majority_ns.is_none()
             && self.outage.broken.iter().all(|broken| !broken.was_primary);
@@ -201,7 +201,7 @@ impl World {
     }
 
     /// Checks that a node which knew the terminated connections has ended them, even the idle ones.
-    fn check_resets(&mut self, outage: &Outage) -> CheckResult {
+    fn check_resets(&self, outage: &Outage) -> CheckResult {
         if self.plan.machines[0].shard.pools[0].forwards() || !self.has_memory() {
             return Ok(());
         }
@@ -219,7 +219,7 @@ impl World {
     }
 
     /// Checks that the forwarded connections have continued, if the core was their primary and lacks only a majority.
-    pub(super) fn check_forwarding_without_majority(&mut self) -> CheckResult {
+    pub(super) fn check_forwarding_without_majority(&self) -> CheckResult {
         let Some(outage) = &self.plan.outage else { return Ok(()) };
         let is_expected = outage.phase == Phase::Steady
             && self.plan.forwards_exchanges()
@@ -264,7 +264,7 @@ impl World {
         }
     }
 
-    fn check_remembered(&mut self, outage: &Outage) -> CheckResult {
+    fn check_remembered(&self, outage: &Outage) -> CheckResult {
         if !self.plan.forwards_exchanges() {
             return Ok(());
         }
