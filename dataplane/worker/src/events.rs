@@ -5,7 +5,7 @@ use contract::{Directive, Epoch, Mismatch};
 use crossbeam::channel::{Receiver, Sender, TrySendError, bounded};
 use engine::addr::Addr;
 use engine::settings::Settings;
-use engine::shard::{ConnectionEnd, Refusal};
+use engine::shard::{ConnectionEnd, InputError, Refusal};
 use engine::snapshot::SnapshotError;
 use engine::wire::ethernet::Mac;
 use replication::snapshot::SnapshotRejected;
@@ -221,6 +221,15 @@ pub enum RefusedRecord {
     /// The record's timestamp is earlier than the shard's time.
     #[error("the record's timestamp is earlier than the shard's time")]
     Time,
+}
+
+impl From<InputError> for RefusedRecord {
+    fn from(error: InputError) -> RefusedRecord {
+        match error {
+            InputError::Segment(_) => RefusedRecord::Segment,
+            InputError::Settings(_) => RefusedRecord::Settings,
+        }
+    }
 }
 
 /// The source of an event.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use arrayvec::ArrayVec;
 use engine::content::Content;
 use engine::settings::Settings;
+use engine::shard::{Input, NewSettings};
 
 use crate::checks::Findings;
 
@@ -20,6 +21,13 @@ pub struct LoadedSettings {
     pub content: Arc<Content>,
     /// The backend health checks and their results.
     pub checks: Arc<Findings>,
+}
+
+impl LoadedSettings {
+    pub(crate) fn as_input<'a>(&'a self, unchecked: &'a [u8]) -> Input<'a> {
+        let LoadedSettings { number, config, content, .. } = self;
+        Input::Settings(NewSettings { number: *number, config, content, unchecked })
+    }
 }
 
 /// The settings that this worker's log may refer to, oldest first.

@@ -14,11 +14,9 @@ use engine::addr::Addr;
 use engine::content::{Content, SourceFile};
 use engine::egress::{Egress, Outgoing};
 use engine::hash::RSS_KEY;
-use engine::shard::Shard;
+use engine::shard::{Arrival, Input, NO_SLOT, Shard};
 use engine::time::Instant;
-use engine::wire::Checksums;
 use engine::wire::ethernet::{self, Mac};
-use engine::wire::segment::Segment;
 use hw_profiles::{Idle, IdleStrategy};
 use replication::Protection;
 use worker::nic::Frame;
@@ -60,15 +58,7 @@ mod counted {
         frames: &[PoolFrame],
         egress: &mut BuildEgress<'_>,
     ) {
-        // `expect` and `collect` can copy the segments, which would count as the engine's work.
-        let mut segments = arrayvec::ArrayVec::<_, { worker::nic::BURST }>::new();
-        for frame in frames {
-            match Segment::parse(&frame.bytes()[ethernet::HEADER_LEN..], Checksums::Verify) {
-                Ok(segment) => segments.push(segment),
-                Err(error) => panic!("a client sent an invalid segment: {error:?}"),
-            }
-        }
-        shard.step(now, &segments, egress);
+        super::step(shard, now, frames, egress);
     }
 
     /// Defines one function per worker, so that the profiler counts each worker separately.
@@ -140,6 +130,15 @@ impl Egress for BuildEgress<'_> {
     }
 }
 
+#[inline(always)]
+fn step(shard: &mut Shard, now: Instant, frames: &[PoolFrame], egress: &mut BuildEgress<'_>) {
+    let mut arrivals = arrayvec::ArrayVec::<_, { worker::nic::BURST }>::new();
+    for frame in frames {
+        arrivals.push(Arrival { packet: &frame.bytes()[ethernet::HEADER_LEN..], slot: NO_SLOT });
+    }
+    shard.apply(now, Input::Segments(&arrivals), egress).expect("a client sent an invalid segment");
+}
+
 impl Node for Engine {
     fn poll(&mut self, input: &mut Vec<PoolFrame>, output: &mut Vec<PoolFrame>, meter: &mut Meter) {
         self.now_us += ITERATION_US;
@@ -149,10 +148,7 @@ impl Node for Engine {
         if meter.enabled {
             meter.node(|| counted::counted_step(shard, now, &burst, &mut egress));
         } else {
-            let packets = burst.iter().map(|frame| &frame.bytes()[ethernet::HEADER_LEN..]);
-            let segments: Vec<_> =
-                packets.filter_map(|p| Segment::parse(p, Checksums::Verify).ok()).collect();
-            shard.step(now, &segments, &mut egress);
+            step(shard, now, &burst, &mut egress);
         }
     }
 

@@ -12,10 +12,11 @@ use engine::settings::{
     SettingsBuilder,
 };
 use engine::shard::{
-    Arrival, BackendChange, BackendUpdate, ForwardChange, ForwardReport, NO_SLOT, Shard,
+    Arrival, BackendChange, BackendUpdate, ForwardChange, ForwardReport, Input, NO_SLOT, Shard,
 };
 use engine::wire::tcp::{Flags, Options};
 
+use crate::VALID;
 use crate::packets::Segment;
 
 /// The ports of the services: basic forwarding, with a PROXY header, direct return, and IPv6 backends.
@@ -160,16 +161,18 @@ fn act(shard: &mut Shard, [kind, selector]: [u8; 2]) {
     match kind % (REPORT + 1) {
         SYN => {
             let arrival = Arrival { packet: &syn(selector).to_bytes(), slot: NO_SLOT };
-            shard.step_packets(now, [arrival].into_iter(), egress).expect("the SYN is well-formed");
+            shard.apply(now, Input::Segments(&[arrival]), egress).expect("the SYN is well-formed");
         }
-        COMMAND => shard.update_backend(now, &backend_command(selector), egress),
+        COMMAND => {
+            shard.apply(now, Input::Command(&backend_command(selector)), egress).expect(VALID)
+        }
         REPORT => {
             let report = ForwardReport { bytes_in: selector.into(), ..ForwardReport::default() };
-            shard.apply_forward_reports(now, [(id, report)].into_iter());
+            shard.apply(now, Input::ForwardReports(&[(id, report)]), egress).expect(VALID);
         }
         number => {
             let change = ForwardChange::from_number(number).map(|change| (id, change));
-            shard.apply_forward_changes(now, change.into_iter());
+            shard.apply(now, Input::ForwardChanges(change.as_slice()), egress).expect(VALID);
         }
     }
     assert_eq!(shard.check(), Ok(()));

@@ -14,6 +14,9 @@ pub mod forwarding;
 pub mod frame;
 pub mod http;
 mod input;
+/// Only segments and settings can be invalid.
+const VALID: &str = "the shard should accept this input";
+
 #[cfg(test)]
 mod last_release;
 pub mod link;

@@ -9,10 +9,11 @@ use engine::seq::SeqNumber;
 use engine::settings::{
     PoolMode, PoolSettings, ReplaySettings, ServiceKind, ServiceSettings, Settings,
 };
-use engine::shard::{Arrival, ConnectionId, NO_SLOT, Shard};
+use engine::shard::{Arrival, ConnectionId, Input, NO_SLOT, Shard};
 use engine::tcp::State;
 use engine::wire::tcp::{Flags, Options};
 
+use crate::VALID;
 use crate::forwarding::{CLIENT, VIP, backend_command, save, small_settings, with_restored};
 use crate::input::{Action, decode, encode};
 use crate::packets::Segment;
@@ -108,8 +109,12 @@ pub(crate) fn act_on(
 ) {
     let egress = &mut CountingEgress::default();
     match (kind, flow) {
-        (WAIT, _) => shard.step(shard.now().plus_us(u64::from(peer) * 100_000), &[], egress),
-        (COMMAND, _) => shard.update_backend(shard.now(), &backend_command(peer), egress),
+        (WAIT, _) => shard
+            .apply(shard.now().plus_us(u64::from(peer) * 100_000), Input::Segments(&[]), egress)
+            .expect(VALID),
+        (COMMAND, _) => {
+            shard.apply(shard.now(), Input::Command(&backend_command(peer)), egress).expect(VALID)
+        }
         (_, Some(flow)) => {
             let flags = [Flags::ACK, Flags::FIN | Flags::ACK, Flags::RST, Flags::SYN];
             send(shard, flow, flags[usize::from(kind)], payload);
@@ -144,7 +149,10 @@ fn send(shard: &mut Shard, flow: Flow, flags: Flags, payload: &[u8]) {
     let (seq, ack) = numbers.unwrap_or((SeqNumber(1000), SeqNumber(0)));
     let (options, payload) = (Options::default(), payload.to_vec());
     let packet = Segment { from, to, seq, ack, flags, window: 4000, options, payload }.to_bytes();
-    let arrivals = [Arrival { packet: &packet, slot: NO_SLOT }].into_iter();
-    let _result =
-        shard.step_packets(shard.now().plus_us(1000), arrivals, &mut CountingEgress::default());
+    let arrivals = [Arrival { packet: &packet, slot: NO_SLOT }];
+    let _result = shard.apply(
+        shard.now().plus_us(1000),
+        Input::Segments(&arrivals),
+        &mut CountingEgress::default(),
+    );
 }

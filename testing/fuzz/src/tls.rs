@@ -7,10 +7,11 @@ use engine::addr::{Endpoint, Flow};
 use engine::egress::{Egress, Outgoing};
 use engine::seq::SeqNumber;
 use engine::settings::{PoolSettings, ServiceKind, ServiceSettings, Settings, TlsSettings};
-use engine::shard::{Arrival, NO_SLOT, Shard};
+use engine::shard::{Arrival, Input, NO_SLOT, Shard};
 use engine::tls::{Details, Outcome, Secret, TlsFailure};
 use engine::wire::tcp::{Flags, Options};
 
+use crate::VALID;
 use crate::forwarding::{CLIENT, VIP, save, small_settings, with_restored};
 use crate::input::{Action, decode, encode};
 use crate::packets::Segment;
@@ -96,7 +97,7 @@ static PREPARED: LazyLock<(Vec<u8>, Vec<Client>)> = LazyLock::new(|| {
     for (kind, client, text) in opening.chain(BEFORE.iter().copied()) {
         act(&mut shard, &mut clients, (kind, client, text.as_bytes()));
     }
-    shard.add_ticket_key(shard.now(), &Secret::new([1; 32]));
+    shard.apply(shard.now(), Input::TicketKey(&Secret::new([1; 32])), &mut Wire).expect(VALID);
     let counts = shard.tls_counts();
     assert_eq!((counts.handshakes, counts.key_updates, shard.handshakes_in_progress()), (3, 1, 2));
     (save(&shard), clients)
@@ -142,8 +143,10 @@ pub fn restore_and_run(snapshot: &[u8], encoded: &[u8]) {
 fn act(shard: &mut Shard, clients: &mut [Client], (kind, number, payload): (u8, u8, &[u8])) {
     let now = shard.now().plus_us(1000);
     match kind {
-        WAIT => shard.step(now.plus_us(u64::from(number) * 100_000), &[], &mut Wire),
-        KICK => shard.kick(now, &mut Wire),
+        WAIT => shard
+            .apply(now.plus_us(u64::from(number) * 100_000), Input::Segments(&[]), &mut Wire)
+            .expect(VALID),
+        KICK => shard.apply(now, Input::Kick, &mut Wire).expect(VALID),
         STEP => step_handshake(shard, number, payload),
         _ => send(
             shard,
@@ -164,11 +167,8 @@ fn step_handshake(shard: &mut Shard, choice: u8, output: &[u8]) {
     };
     let processed = (request.records.len() + usize::from(choice / 128))
         .saturating_sub(usize::from(choice / 3 % 8));
-    shard.apply_handshake(
-        shard.now(),
-        &request.result(processed, output.to_vec(), outcome),
-        &mut Wire,
-    );
+    let result = request.result(processed, output.to_vec(), outcome);
+    shard.apply(shard.now(), Input::Handshake(&result), &mut Wire).expect(VALID);
 }
 
 fn send(shard: &mut Shard, client: &mut Client, (kind, number, bytes): (u8, u8, &[u8])) {
@@ -202,8 +202,8 @@ fn send(shard: &mut Shard, client: &mut Client, (kind, number, bytes): (u8, u8, 
     let packet =
         Segment { from, to, seq, ack, flags, window: 4000, options: Options::default(), payload }
             .to_bytes();
-    let arrivals = [Arrival { packet: &packet, slot: NO_SLOT }].into_iter();
-    let _result = shard.step_packets(shard.now().plus_us(1000), arrivals, &mut Wire);
+    let arrivals = [Arrival { packet: &packet, slot: NO_SLOT }];
+    let _result = shard.apply(shard.now().plus_us(1000), Input::Segments(&arrivals), &mut Wire);
 }
 
 #[cfg(test)]

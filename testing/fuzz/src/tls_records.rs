@@ -12,10 +12,11 @@ use engine::addr::{Endpoint, Flow};
 use engine::seq::SeqNumber;
 use engine::service::ByteStream;
 use engine::settings::{ServiceKind, ServiceSettings, Settings, TlsSettings};
-use engine::shard::{Arrival, ConnectionId, NO_SLOT, Shard};
+use engine::shard::{self, Arrival, ConnectionId, Input, NO_SLOT, Shard};
 use engine::tls::{Details, Outcome};
 use engine::wire::tcp::{Flags, Options};
 
+use crate::VALID;
 use crate::forwarding::{CLIENT, VIP, assert_restorable, small_settings};
 use crate::input::{decode, encode};
 use crate::packets::Segment;
@@ -56,7 +57,7 @@ static CONFIG: LazyLock<Arc<Settings>> = LazyLock::new(|| {
 });
 
 struct Session {
-    shard: Shard,
+    shard: shard::Client,
     sealer: Sealer,
     stream: Vec<u8>,
     /// The number of bytes of `stream` that have been sent.
@@ -100,7 +101,7 @@ impl Session {
     fn establish(sealer: Sealer) -> Session {
         let outcome = Outcome::established(sealer.keys(), sealer.keys(), Details::default());
         let mut session = Session {
-            shard: Shard::new(0, Arc::clone(&CONFIG), Arc::default()),
+            shard: Shard::new(0, Arc::clone(&CONFIG), Arc::default()).into(),
             sealer,
             stream: HELLO.into(),
             sent: 0,
@@ -112,11 +113,8 @@ impl Session {
         session.send(Flags::ACK, 0, HELLO.len());
         let shard = &mut session.shard;
         let request = shard.next_handshake().expect("the ClientHello is complete");
-        shard.apply_handshake(
-            shard.now(),
-            &request.result(HELLO.len(), Vec::new(), outcome),
-            &mut Wire,
-        );
+        let (now, result) = (shard.now(), request.result(HELLO.len(), Vec::new(), outcome));
+        shard.apply(now, Input::Handshake(&result), &mut Wire).expect(VALID);
         session
     }
 
@@ -148,7 +146,8 @@ impl Session {
                 self.send(Flags::ACK, sent, split);
             }
             WAIT => {
-                self.shard.step(self.shard.now().plus_us(number as u64 * 10_000), &[], &mut Wire)
+                let now = self.shard.now().plus_us(number as u64 * 10_000);
+                self.shard.apply(now, Input::Segments(&[]), &mut Wire).expect(VALID)
             }
             _ => self.send([Flags::FIN | Flags::ACK, Flags::RST][number % 2], sent, sent),
         }
@@ -185,9 +184,10 @@ impl Session {
         let (options, payload) = (Options::default(), self.stream[start..end].to_vec());
         let packet =
             Segment { from, to, seq, ack, flags, window: 4000, options, payload }.to_bytes();
-        let arrivals = [Arrival { packet: &packet, slot: NO_SLOT }].into_iter();
+        let arrivals = [Arrival { packet: &packet, slot: NO_SLOT }];
+        let now = self.shard.now();
         self.shard
-            .step_packets(self.shard.now(), arrivals, &mut Wire)
+            .apply(now, Input::Segments(&arrivals), &mut Wire)
             .expect("the segment is well-formed");
         self.sent = self.sent.max(end);
     }

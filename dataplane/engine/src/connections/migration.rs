@@ -63,6 +63,18 @@ impl Connections<'_> {
         }
     }
 
+    /// Resets the connections of a retired service, except those that can move to the current one.
+    #[cold]
+    pub fn abort_downloads(&mut self, service: u16) {
+        for id in 0..self.slots.all().len() as u32 {
+            self.migrate_http(id);
+            let own = self.slots.tcb(id).is_some_and(|tcb| tcb.service == service);
+            if own && self.files.is_retired(service) {
+                self.abort(id);
+            }
+        }
+    }
+
     /// Moves a connection to another service. The caller must already have charged its blocks to that service.
     fn move_to_service(&mut self, id: u32, service: u16) {
         let half_open = self.slots.has(id, TcbFlags::HALF_OPEN);

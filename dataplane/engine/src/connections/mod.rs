@@ -7,6 +7,7 @@ mod lists;
 mod migration;
 mod scheduler;
 mod slots;
+pub(crate) mod slow_readers;
 mod usage;
 
 pub(crate) use admission::{Rejected, refusal};
@@ -28,8 +29,9 @@ use crate::settings::Settings;
 use crate::snapshot::{Reader, SnapshotError};
 use crate::tcp::stream::Stream;
 use crate::tcp::tcb::{Tcb, TcbFlags};
-use crate::tcp::{Shared, context, sizing, timers};
+use crate::tcp::{Shared, context, path, sizing, timers};
 use crate::time::Instant;
+use crate::wire::icmp_error::IcmpError;
 
 /// Mutable access to those tables.
 pub(crate) struct Connections<'a> {
@@ -105,6 +107,46 @@ impl Connections<'_> {
             Stream::new(tcb, context!(self)).abort();
             self.scheduler.push(id, tcb);
         }
+    }
+
+    #[inline]
+    pub fn enqueue(&mut self, id: u32) {
+        if let Some(tcb) = self.slots.tcb_mut(id) {
+            self.scheduler.push(id, tcb);
+        }
+    }
+
+    #[inline]
+    pub fn wake_starved(&mut self) {
+        if self.scheduler.has_starved() {
+            self.scheduler.wake_starved(self.slots, &mut context!(self));
+        }
+    }
+
+    pub fn receive_error(&mut self, error: &IcmpError) {
+        let Some(id) = self.slots.find_flow(&error.flow) else { return };
+        let mut context = context!(self);
+        let Some(slot) = self.slots.get_mut(id) else { return };
+        path::on_icmp_error(&mut slot.tcb, &mut context, error);
+        self.enqueue(id);
+    }
+
+    /// Returns the [quota](sizing::receive_quota) of a relay's leg if memory is low.
+    #[inline]
+    pub fn receive_quota(&mut self, id: u32) -> Option<usize> {
+        let relay = self.slots.relay(id)?;
+        let source = self.slots.tcb(id)?;
+        if !self.shared.buffers.blocks.is_low(source.service.into()) {
+            return None;
+        }
+        // A client's first bytes may be needed to select its pool, and a detached leg has no receiver.
+        if relay.other().is_none() && (relay.pool().is_none() || relay.is_detached()) {
+            return None;
+        }
+
+        let target = relay.other().and_then(|other| self.slots.tcb(other));
+        let target = target.filter(|target| target.has(TcbFlags::ACCEPTED));
+        Some(sizing::receive_quota(source, target, &context!(self)))
     }
 
     /// Stops counting a connection against the limits of the shard and the group, if it is a counted client.

@@ -5,9 +5,10 @@ use crate::hash::flow_hash;
 use crate::service::ServiceState;
 use crate::service::relay::{Mode, Phase, Relay, Side, Why};
 use crate::settings::Settings;
-use crate::snapshot::{Reader, SnapshotError, Writer, ensure};
+use crate::snapshot::{Reader, Snapshot, SnapshotError, Writer, ensure};
 use crate::table::FlowTable;
 use crate::tcp::isn;
+use crate::tcp::sizing::WindowSizing;
 use crate::tcp::tcb::{Tcb, TcbFlags};
 use crate::time::Instant;
 use crate::wire::plain::Plain;
@@ -231,6 +232,23 @@ impl Slots {
             let slot =
                 self.get_mut(id).filter(|it| full.without_cache().as_ref() == Some(&it.service));
             slot.ok_or_else(|| input.invalid("cache slot", id.into()))?.service = full;
+        }
+        Ok(())
+    }
+
+    pub fn save_windows(&self, out: &mut Writer<'_>) {
+        for (id, leg) in self.live().filter(|(_, leg)| leg.sizing != WindowSizing::OFF) {
+            out.u32(id);
+            leg.sizing.save(out);
+        }
+    }
+
+    pub fn restore_windows(&mut self, input: &mut Reader<'_>) -> Result<(), SnapshotError> {
+        let what = "leg with an automatic window";
+        while input.remaining() > 0 {
+            let id = input.u32(what)?;
+            let (leg, _) = self.leg(id).ok_or_else(|| input.invalid(what, id.into()))?;
+            leg.sizing = WindowSizing::restore(input)?;
         }
         Ok(())
     }

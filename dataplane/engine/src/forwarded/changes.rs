@@ -76,7 +76,43 @@ impl Forwarded {
 }
 
 impl ForwardContext<'_> {
-    pub fn apply(&mut self, id: u32, change: ForwardChange) {
+    pub fn apply_reports(&mut self, reports: &[(u32, ForwardReport)]) {
+        for &(id, report) in reports {
+            let ForwardReport { bytes_in, bytes_out, acked, why: reason } = report;
+            let acks = u64::from(acked[0].0) << 32 | u64::from(acked[1].0);
+            self.base.shared.digest.fold_all(&[
+                id.into(),
+                bytes_in,
+                bytes_out,
+                acks,
+                reason as u64,
+            ]);
+            let Some(&Forwarded { pool, index, .. }) = self.table.get(id) else { continue };
+            let Account { sum, active_at, .. } = self.table.account_mut(id);
+            if bytes_in > 0 || bytes_out > 0 {
+                *active_at = self.base.now;
+            }
+            *sum = ForwardReport {
+                bytes_in: sum.bytes_in.saturating_add(bytes_in),
+                bytes_out: sum.bytes_out.saturating_add(bytes_out),
+                acked,
+                why: sum.why.or(reason),
+            };
+            let pool = self.pools.get_mut(usize::from(pool));
+            if let Some(backend) = pool.and_then(|pool| pool.backend(index)) {
+                backend.bytes_to = backend.bytes_to.saturating_add(bytes_in);
+                backend.bytes_from = backend.bytes_from.saturating_add(bytes_out);
+            }
+        }
+    }
+
+    pub fn apply_changes(&mut self, changes: &[(u32, ForwardChange)]) {
+        for &(id, change) in changes {
+            self.apply(id, change);
+        }
+    }
+
+    fn apply(&mut self, id: u32, change: ForwardChange) {
         self.base.shared.digest.fold(u64::from(id) << 8 | change as u64);
         match change {
             ForwardChange::HeaderTaken => {

@@ -70,11 +70,6 @@ impl Membership<'_> {
         }
     }
 
-    /// Supplies the decisions that the primary made for the next input.
-    pub fn follow_decisions(&mut self, decisions: &[u8]) {
-        self.group.decisions.load(decisions);
-    }
-
     /// Returns an input that has become due because of other shards. Repeat the call until it returns
     /// `None`. If an update cannot be applied, [notify](crate::ledger::Ledger::notify) the ledger
     /// to get it again.

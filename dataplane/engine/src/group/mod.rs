@@ -109,6 +109,11 @@ impl Group {
         (self.is_enabled, self.decisions) = (true, Decisions::new());
     }
 
+    /// Supplies the decisions that the primary made for the next input.
+    pub fn follow_decisions(&mut self, decisions: &[u8]) {
+        self.decisions.load(decisions);
+    }
+
     /// Determines which pools are shared, after they have been created or reloaded.
     pub fn share_pools(&mut self, config: &Settings, pools: &mut [Pool]) {
         if !self.is_enabled {

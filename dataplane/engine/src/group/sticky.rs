@@ -150,8 +150,24 @@ impl Group {
         }
     }
 
+    pub fn expire_clients(&mut self, digest: &mut Digest, clients: &[(u16, Addr)]) {
+        let Some(table) = &mut self.sticky else { return };
+        for &(pool, client) in clients {
+            if let Some(entry) = table.find(pool, client) {
+                table.remove_if_idle(entry);
+            }
+        }
+        digest.fold(table.len() as u64);
+    }
+
+    pub fn clear_clients(&mut self, digest: &mut Digest, clients: &[(u16, Addr)]) {
+        for &(pool, client) in clients {
+            self.clear_client(digest, pool, client);
+        }
+    }
+
     /// Removes a client's assignment for all shards, so that its next connection is balanced again.
-    pub fn clear_client(&mut self, digest: &mut Digest, pool: u16, client: Addr) {
+    fn clear_client(&mut self, digest: &mut Digest, pool: u16, client: Addr) {
         let Some(entry) = self.sticky.as_ref().and_then(|table| table.find(pool, client)) else {
             return;
         };

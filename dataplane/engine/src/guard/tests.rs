@@ -10,7 +10,7 @@ use crate::content::Content;
 use crate::seq::SeqNumber;
 use crate::settings::{AtLimit, Rate, ServiceKind, ServiceSettings, SettingsBuilder, StreamLength};
 use crate::tcp::State;
-use crate::wire::fixtures::{Packets, packet, verified};
+use crate::wire::fixtures::{packet, step, verified};
 use crate::wire::segment::SegmentHeader;
 use crate::wire::tcp::{Flags, Options, Timestamps};
 use crate::wire::{Checksums, ipv4};
@@ -116,9 +116,9 @@ impl Harness {
     }
 
     fn step(&mut self, segments: &[Segment<'_>]) -> Vec<Vec<u8>> {
-        let mut out = Packets::default();
         self.logged += segments.len() as u64;
-        self.shard.step(self.now(), segments, &mut out);
+        let now = self.now();
+        let out = step(&mut self.shard, now, segments);
         self.guard.stepped();
         out.0
     }

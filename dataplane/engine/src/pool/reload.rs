@@ -9,7 +9,7 @@ use crate::settings::PoolSettings;
 use crate::time::Instant;
 
 /// Returns whether a backend, given by the indices of its pool and itself, has yet to pass its health check.
-pub type IsUnchecked<'a> = &'a dyn Fn(usize, usize) -> bool;
+pub(crate) type IsUnchecked<'a> = &'a dyn Fn(usize, usize) -> bool;
 
 impl Pool {
     /// Inherits the state of `old`, the pool of the same name before a reload.

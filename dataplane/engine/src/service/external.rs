@@ -1,5 +1,5 @@
 //! A service that leaves the byte stream to the program that embeds the shard, and only records events for
-//! [`Shard::next_ready`](crate::shard::Shard::next_ready). It is intended for clients such as load generators.
+//! [`Client::next_ready`](crate::shard::Client::next_ready). It is intended for clients such as load generators.
 //! Replicated shards never use it, because the program's state is not replicated.
 
 use super::{ByteStream, Context, Service};

@@ -197,7 +197,7 @@ pub enum ServiceKind {
     },
     /// Relays data in both directions between the client and a backend from a pool.
     Relay { pool: u16 },
-    /// Leaves the byte stream to the program that embeds the shard (`Shard::next_ready`). Not available in replicated
+    /// Leaves the byte stream to the program that embeds the shard (`Client::next_ready`). Not available in replicated
     /// shards or in configuration files.
     #[serde(skip)]
     External,

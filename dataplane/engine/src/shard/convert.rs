@@ -90,8 +90,8 @@ impl Shard {
         save_settings(&definitions, header);
     }
 
-    /// Returns whether the shard still has the services and pools of a portable snapshot. The caller must then call
-    /// [`apply_settings`](Self::apply_settings) before the first step.
+    /// Returns whether the shard still has the services and pools of a portable snapshot. The caller must then apply
+    /// [settings](super::Input::Settings) before any other input.
     #[must_use]
     pub fn awaits_settings(&self) -> bool {
         self.awaits_settings

@@ -10,9 +10,8 @@ pub use view::ForwardedView;
 use super::{BackendUpdate, Shard};
 use crate::addr::Addr;
 use crate::connections::connections;
-use crate::forwarded::{ForwardChange, ForwardContext, Forwarded, max_segment};
+use crate::forwarded::{ForwardContext, Forwarded, max_segment};
 use crate::settings::Keepalive;
-use crate::time::Instant;
 
 const DEFAULT_KEEPALIVE: Keepalive =
     Keepalive { idle_us: 300_000_000, interval_us: 60_000_000, probes: 5 };
@@ -40,18 +39,6 @@ impl Shard {
     pub fn max_lingering(&self) -> usize {
         let ports = usize::from(u16::MAX / self.config.shards);
         (self.forwarding.capacity() - self.forwarded_count()).min(ports / 8)
-    }
-
-    /// Applies events observed by the primary. Replicated like a step, but sends no packets.
-    pub fn apply_forward_changes(
-        &mut self,
-        now: Instant,
-        changes: impl Iterator<Item = (u32, ForwardChange)>,
-    ) {
-        self.now = self.now.max(now);
-        for (id, change) in changes {
-            self.forwarding().apply(id, change);
-        }
     }
 
     /// Returns whether `command` terminates this forwarded connection.

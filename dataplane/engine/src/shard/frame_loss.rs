@@ -10,14 +10,7 @@ pub const MAX_EXCUSED_US: u64 = 10_000_000;
 pub const LOSS_RECOVERY_US: u64 = 3_000_000;
 
 impl Shard {
-    /// Records that the node has just dropped frames, which extends the connect timeouts of relays.
-    /// Replicated like a step, but sends no packets.
-    pub fn record_frame_loss(&mut self, now: Instant) {
-        self.now = self.now.max(now);
-        self.shared.frame_loss_at = Some(self.now);
-    }
-
-    /// Returns the time of the last [`record_frame_loss`](Self::record_frame_loss) call.
+    /// Returns the time of the last [`Input::FrameLoss`](super::Input::FrameLoss).
     #[must_use]
     pub fn frame_loss_at(&self) -> Option<Instant> {
         self.shared.frame_loss_at

@@ -3,19 +3,8 @@
 use super::Shard;
 use crate::egress::Egress;
 use crate::group::{Membership, PoolUpdate, view};
-use crate::time::Instant;
 
 impl Shard {
-    /// Makes connection limits, rates and least connections apply to the whole group instead of this shard.
-    ///
-    /// All replicas must agree. Call this on a new or restored shard. From then on, the
-    /// shard must either have [joined a ledger](Membership::join_ledger) or [be given](Membership::follow_decisions) the decisions
-    /// of one that has.
-    pub fn share_limits(&mut self) {
-        self.group.enable();
-        self.group.share_pools(&self.config, &mut self.pools);
-    }
-
     #[inline(always)]
     pub fn membership(&mut self) -> Membership<'_> {
         Membership { group: &mut self.group, shard: view!(self, self.relays.queues()) }
@@ -28,9 +17,7 @@ impl Shard {
         self.group.watches_ledger()
     }
 
-    /// Applies a pool update. Replicated like a [`step`](Self::step).
-    pub fn update_pool<E: Egress>(&mut self, now: Instant, update: &PoolUpdate, egress: &mut E) {
-        self.now = self.now.max(now);
+    pub(super) fn update_pool<E: Egress>(&mut self, update: &PoolUpdate, egress: &mut E) {
         if usize::from(update.pool) >= self.pools.len() {
             return;
         }

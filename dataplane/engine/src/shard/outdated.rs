@@ -11,9 +11,8 @@ use crate::addr::Flow;
 use crate::connections::Usage;
 use crate::forwarded::{ForwardTable, Forwarded};
 use crate::group::PoolUpdate;
-use crate::hash::halves_of;
 use crate::pool::Pool;
-use crate::relay::{StandbyCounts, port_stride};
+use crate::relay::StandbyCounts;
 use crate::renumbering::PoolMap;
 use crate::retired::Files;
 use crate::seq::SeqNumber;
@@ -152,19 +151,6 @@ fn can_resume(connection: &Forwarded) -> bool {
 }
 
 impl Shard {
-    /// Moves the next source ports away from those that an earlier primary has probably used. Different numbers of
-    /// `strides` lead to distant ports. This is not a replicated input.
-    pub fn skip_ports(&mut self, strides: u16) {
-        let ports = halves_of(self.index, self.config.shards).count;
-        let skip = port_stride(ports) * u32::from(strides) % ports;
-
-        for (pool, config) in self.pools.iter_mut().zip(&self.config.pools) {
-            for backend in 0..config.backends.len() as u16 {
-                pool.next_port(backend, ports, skip);
-            }
-        }
-    }
-
     /// Removes the forwarded connections that cannot resume, and marks the others as unproven.
     fn prune_forwarded(&mut self, lost: &mut Vec<LostConnection>) {
         let table = &mut self.forwarding;

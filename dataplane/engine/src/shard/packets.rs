@@ -5,7 +5,6 @@ use super::{NONE, Shard, Slot};
 use crate::connections::connections;
 use crate::egress::Egress;
 use crate::tcp::predict::Expected;
-use crate::time::Instant;
 use crate::wire::plain::Plain;
 use crate::wire::segment::Segment;
 use crate::wire::{Checksums, Malformed};
@@ -87,22 +86,18 @@ impl Shard {
         }
     }
 
-    /// Like [`step`](Self::step), but takes unparsed packets.
-    ///
-    /// # Errors
-    /// Fails if a packet is malformed or is not TCP. The remaining packets are not processed.
-    pub fn step_packets<'a, E: Egress>(
+    /// Stops at the first malformed packet, but still sends.
+    pub(super) fn step<E: Egress>(
         &mut self,
-        now: Instant,
-        mut packets: impl Iterator<Item = Arrival<'a>>,
+        arrivals: &[Arrival<'_>],
         egress: &mut E,
     ) -> Result<(), Malformed> {
         let mut budget = self.config.max_packets_per_step;
-        self.now = self.now.max(now);
         connections!(self).fire_timers();
-        let result =
-            packets.try_for_each(|arrival| self.receive_packet(&arrival, egress, &mut budget));
-        self.wake_starved();
+        let result = arrivals
+            .iter()
+            .try_for_each(|arrival| self.receive_packet(arrival, egress, &mut budget));
+        connections!(self).wake_starved();
         self.send_all(egress, budget);
         result
     }

@@ -3,16 +3,17 @@
 
 use super::Shard;
 use crate::addr::Endpoint;
+use crate::connections::connections;
 use crate::egress::Egress;
+use crate::pool::Pool;
 use crate::service::relay::Side;
 use crate::snapshot::{Reader, SnapshotError, Writer};
 use crate::tcp::State;
-use crate::time::Instant;
 
 impl Shard {
     /// Returns the indices of the pools that wait for the record.
     pub fn unrecorded_pools(&self) -> impl Iterator<Item = u16> {
-        (0..).zip(&self.pools).filter(|(_, pool)| pool.is_unrecorded).map(|(index, _)| index)
+        unrecorded(&self.pools)
     }
 
     /// Returns the address of a pool's single writer, even if it is unavailable.
@@ -21,10 +22,7 @@ impl Shard {
         self.pools.get(usize::from(pool))?.writer
     }
 
-    /// Makes a pool wait for the record. If it `keeps_writer`, an earlier primary may have used that backend, so it does
-    /// not give way. Replicated like a [`step`](Self::step).
-    pub fn await_record(&mut self, now: Instant, index: u16, keeps_writer: bool) {
-        self.now = self.now.max(now);
+    pub(super) fn await_record(&mut self, index: u16, keeps_writer: bool) {
         let Some(pool) = self.pools.get_mut(usize::from(index)) else { return };
 
         pool.is_unrecorded = true;
@@ -32,9 +30,7 @@ impl Shard {
         self.group.touch(index.into());
     }
 
-    /// Ends a pool's wait for the record. Replicated like a [`step`](Self::step).
-    pub fn confirm_record<E: Egress>(&mut self, now: Instant, index: u16, egress: &mut E) {
-        self.now = self.now.max(now);
+    pub(super) fn confirm_record<E: Egress>(&mut self, index: u16, egress: &mut E) {
         if usize::from(index) >= self.pools.len() {
             return;
         }
@@ -42,7 +38,7 @@ impl Shard {
         self.shared.work.charge(self.slots.all().len() as u64 * crate::work::ENTRY);
         for id in 0..self.slots.all().len() as u32 {
             if self.slots.pool_of(id) == Some(index.into()) && self.awaits_record(id) {
-                self.enqueue(id);
+                connections!(self).enqueue(id);
             }
         }
         self.pools[usize::from(index)].is_unrecorded = false;
@@ -66,18 +62,22 @@ impl Shard {
         self.awaits_record(id)
             && self.slots.pool_of(id).is_some_and(|pool| self.config.pools[pool].is_stateful())
     }
+}
 
-    pub(super) fn save_unrecorded(&self, out: &mut Writer<'_>) {
-        self.unrecorded_pools().for_each(|pool| out.u16(pool));
-    }
+pub(super) fn save_unrecorded(pools: &[Pool], out: &mut Writer<'_>) {
+    unrecorded(pools).for_each(|pool| out.u16(pool));
+}
 
-    pub(super) fn restore_unrecorded(&mut self, body: &[u8]) -> Result<(), SnapshotError> {
-        let (input, what) = (&mut Reader::new(body), "unrecorded pool");
-        while input.remaining() > 0 {
-            let index = input.u16(what)?;
-            let pool = self.pools.get_mut(usize::from(index));
-            pool.ok_or_else(|| input.invalid(what, index.into()))?.is_unrecorded = true;
-        }
-        Ok(())
+pub(super) fn restore_unrecorded(pools: &mut [Pool], body: &[u8]) -> Result<(), SnapshotError> {
+    let (input, what) = (&mut Reader::new(body), "unrecorded pool");
+    while input.remaining() > 0 {
+        let index = input.u16(what)?;
+        let pool = pools.get_mut(usize::from(index));
+        pool.ok_or_else(|| input.invalid(what, index.into()))?.is_unrecorded = true;
     }
+    Ok(())
+}
+
+pub(super) fn unrecorded(pools: &[Pool]) -> impl Iterator<Item = u16> {
+    (0..).zip(pools).filter(|(_, pool)| pool.is_unrecorded).map(|(index, _)| index)
 }

@@ -91,14 +91,7 @@ impl Shard {
         Some((pool as u16, backend))
     }
 
-    /// Applies a backend command. Replicated like a [`step`](Self::step).
-    pub fn update_backend<E: Egress>(
-        &mut self,
-        now: Instant,
-        command: &BackendUpdate,
-        egress: &mut E,
-    ) {
-        self.now = self.now.max(now);
+    pub(super) fn update_backend<E: Egress>(&mut self, command: &BackendUpdate, egress: &mut E) {
         if usize::from(command.pool) >= self.pools.len() {
             return;
         }
@@ -171,19 +164,5 @@ impl Shard {
     /// Returns the staleness of a pool's backends in configuration order.
     pub fn staleness(&self, pool: u16) -> impl Iterator<Item = Staleness> {
         self.pools.get(usize::from(pool)).into_iter().flat_map(|pool| pool.staleness())
-    }
-
-    /// Adopts a backend's staleness from another shard or an operator, unless this shard has a later value. Replicated
-    /// like a [`step`](Self::step).
-    pub fn raise_staleness<E: Egress>(
-        &mut self,
-        now: Instant,
-        (pool, backend): (u16, u16),
-        staleness: Staleness,
-        egress: &mut E,
-    ) {
-        self.now = self.now.max(now);
-        self.relays().update_staleness(pool.into(), backend, |_| staleness);
-        self.send_all(egress, self.config.max_packets_per_step);
     }
 }

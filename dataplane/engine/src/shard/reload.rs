@@ -7,16 +7,15 @@
 use std::sync::Arc;
 
 use super::removed::UsedBackends;
-use super::{Shard, Slot};
+use super::{NewSettings, Shard, Slot};
 use crate::connections::{ServiceUse, connections};
 use crate::content::Content;
 use crate::egress::Egress;
 use crate::group::view;
-use crate::pool::IsUnchecked;
+use crate::pool::{IsUnchecked, unchecked};
 use crate::renumbering::{PoolMap, renamed_pools};
 use crate::retired::{Needs, Plan};
 use crate::settings::{CommitRule, ServiceKind, Settings, SettingsBuilder};
-use crate::time::Instant;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReloadError {
@@ -59,25 +58,11 @@ impl Settings {
 }
 
 impl Shard {
-    /// Switches to a new configuration and new files. Replicated like a [`step`](Self::step).
-    ///
-    /// Each pool continues its rotation, and a backend that an operator has drained remains drained. A backend that is
-    /// new to its pool starts as down if `is_unchecked` returns true for the indices of the pool and the backend.
-    ///
-    /// # Errors
-    /// Fails without changing anything if [`Settings::may_become`] rejects the configuration.
-    pub fn apply_settings<E: Egress>(
-        &mut self,
-        now: Instant,
-        config: &Settings,
-        content: &Arc<Content>,
-        is_unchecked: IsUnchecked<'_>,
-        egress: &mut E,
-    ) -> Result<(), ReloadError> {
-        if !std::mem::take(&mut self.awaits_settings) {
-            self.config.may_become(config)?;
-        }
-        self.now = self.now.max(now);
+    #[cold]
+    pub(super) fn reload<E: Egress>(&mut self, new: NewSettings<'_>, egress: &mut E) {
+        let NewSettings { config, content, .. } = new;
+        let is_unchecked = &unchecked::reader(config, new.unchecked);
+        self.awaits_settings = false;
         let used = self.used_backends();
 
         // The rest of the reload matches pools by name.
@@ -112,7 +97,6 @@ impl Shard {
             connections!(self).migrate_http(id);
         }
         self.send_all(egress, self.config.max_packets_per_step);
-        Ok(())
     }
 
     /// Returns what the connections of each service may still use.
@@ -170,20 +154,6 @@ impl Shard {
     pub fn services_without_files(&self) -> impl Iterator<Item = u16> {
         let kind = |number| &self.config.services[usize::from(number)].kind;
         self.files.missing().filter(move |&number| matches!(kind(number), ServiceKind::Http { .. }))
-    }
-
-    /// Resets the connections of a retired service whose files the primary lacks. Idle connections move to the current
-    /// service instead. Replicated like a [`step`](Self::step).
-    pub fn abort_downloads<E: Egress>(&mut self, now: Instant, service: u16, egress: &mut E) {
-        self.now = self.now.max(now);
-        for id in 0..self.slots.all().len() as u32 {
-            connections!(self).migrate_http(id);
-            let own = self.slots.tcb(id).is_some_and(|tcb| tcb.service == service);
-            if own && self.files.is_retired(service) {
-                connections!(self).abort(id);
-            }
-        }
-        self.send_all(egress, self.config.max_packets_per_step);
     }
 
     /// Returns the usage and buffer block count of each configured service, including its retired versions.

@@ -9,9 +9,11 @@
 use std::sync::Arc;
 
 use super::Shard;
+use super::recording::{restore_unrecorded, save_unrecorded};
 use crate::connections::{connections, save_deferred};
 use crate::group::{restore_writers, save_writers};
 use crate::pool::{restore_ports, restore_removed, save_ports, save_removed};
+use crate::settings::Settings;
 use crate::snapshot::{Reader, SnapshotError, Writer};
 use crate::sticky::SaveCursor;
 use crate::tcp::tcb::TcbFlags;
@@ -51,7 +53,7 @@ const FRAME_LOSS: u16 = 16;
 const WINDOWS: u16 = 17;
 /// The section that lists the services whose buffers are fixed at the default sizes.
 const FIXED_BUFFERS: u16 = 18;
-/// The section that holds the queue of [slow readers](super::slow_readers).
+/// The section that holds the queue of [slow readers](crate::connections::slow_readers).
 const SLOW_READERS: u16 = 19;
 /// The sections that hold the [sticky](crate::sticky) clients. They precede all others.
 const STICKY: u16 = 20;
@@ -101,10 +103,10 @@ impl Shard {
         save_section(QUEUED, out, |out| self.forwarding.queued.save(out));
         save_section(REMOVED_BACKENDS, out, |out| save_removed(&self.pools, out));
         save_section(PORTS, out, |out| save_ports(&self.pools, out));
-        save_section(UNRECORDED, out, |out| self.save_unrecorded(out));
-        save_section(WINDOWS, out, |out| self.save_windows(out));
+        save_section(UNRECORDED, out, |out| save_unrecorded(&self.pools, out));
+        save_section(WINDOWS, out, |out| self.slots.save_windows(out));
         save_section(SLOW_READERS, out, |out| self.scheduler.save_slow_readers(out));
-        save_section(FIXED_BUFFERS, out, |out| self.save_fixed_buffers(out));
+        save_section(FIXED_BUFFERS, out, |out| save_fixed_buffers(&self.config, out));
         if let Some(at) = self.shared.frame_loss_at {
             save_section(FRAME_LOSS, out, |out| out.u64(at.as_micros()));
         }
@@ -140,9 +142,11 @@ impl Shard {
                 QUEUED => self.forwarding.queued.restore(&mut Reader::new(body))?,
                 REMOVED_BACKENDS => restore_removed(&mut self.pools, &mut Reader::new(body))?,
                 PORTS => restore_ports(&mut self.pools, &mut Reader::new(body))?,
-                UNRECORDED => self.restore_unrecorded(body)?,
-                WINDOWS => self.restore_windows(&mut Reader::new(body))?,
-                FIXED_BUFFERS => self.restore_fixed_buffers(&mut Reader::new(body))?,
+                UNRECORDED => restore_unrecorded(&mut self.pools, body)?,
+                WINDOWS => self.slots.restore_windows(&mut Reader::new(body))?,
+                FIXED_BUFFERS => {
+                    restore_fixed_buffers(Arc::make_mut(&mut self.config), &mut Reader::new(body))?
+                }
                 SLOW_READERS => {
                     self.scheduler.restore_slow_readers(&mut self.slots, &mut Reader::new(body))?
                 }
@@ -181,6 +185,34 @@ fn save_section(tag: u16, out: &mut Writer<'_>, save: impl FnOnce(&mut Writer<'_
         out.u16(tag);
         out.bytes(&body);
     }
+}
+
+/// The last release rejects unknown fields in a stored service, so these are stored apart from it.
+fn save_fixed_buffers(config: &Settings, out: &mut Writer<'_>) {
+    for (index, service) in (0..=u16::MAX).zip(&config.services) {
+        if service.fixes_send_buffer || service.fixes_recv_buffer {
+            out.u16(index);
+            out.bool(service.fixes_send_buffer);
+            out.bool(service.fixes_recv_buffer);
+        }
+    }
+}
+
+fn restore_fixed_buffers(
+    config: &mut Settings,
+    input: &mut Reader<'_>,
+) -> Result<(), SnapshotError> {
+    let what = "service with fixed buffers";
+    let services = &mut config.0.services;
+    while input.remaining() > 0 {
+        let index = input.u16(what)?;
+        let Some(service) = services.get_mut(usize::from(index)) else {
+            return Err(input.invalid(what, index.into()));
+        };
+        service.fixes_send_buffer = input.bool(what)?;
+        service.fixes_recv_buffer = input.bool(what)?;
+    }
+    Ok(())
 }
 
 fn save_counters<'a>(counters: impl Iterator<Item = (&'a str, u64)>, out: &mut Writer<'_>) {

@@ -20,31 +20,9 @@ impl Shard {
         self.group.sticky.iter().flat_map(move |table| table.clients(first))
     }
 
-    /// Returns the clients that the primary must [expire](Self::expire_clients).
+    /// Returns the clients that the primary must [expire](super::Input::ExpireClients).
     pub fn expired_clients(&self, now: Instant) -> impl Iterator<Item = (u16, Addr)> {
         self.group.sticky.iter().flat_map(move |table| table.expired(now))
-    }
-
-    /// Forgets clients that have no connection in this shard. They keep their backends while another
-    /// shard knows them. Replicated like a step, but sends no packets.
-    pub fn expire_clients(&mut self, now: Instant, clients: &[(u16, Addr)]) {
-        self.now = self.now.max(now);
-        let Some(table) = &mut self.group.sticky else { return };
-        for &(pool, client) in clients {
-            if let Some(entry) = table.find(pool, client) {
-                table.remove_if_idle(entry);
-            }
-        }
-        self.shared.digest.fold(table.len() as u64);
-    }
-
-    /// Lets the next connections of at most 256 clients be balanced again. Call it for every shard
-    /// that knows them. Replicated like a step, but sends no packets.
-    pub fn clear_clients(&mut self, now: Instant, clients: &[(u16, Addr)]) {
-        self.now = self.now.max(now);
-        for &(pool, client) in clients {
-            self.group.clear_client(&mut self.shared.digest, pool, client);
-        }
     }
 
     pub(super) fn check_sticky(&self) -> Result<(), &'static str> {

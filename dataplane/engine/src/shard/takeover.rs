@@ -2,23 +2,9 @@
 
 use super::{Shard, context};
 use crate::egress::Egress;
-use crate::time::Instant;
 
 impl Shard {
-    /// Records that this node took over from a failed primary at `now`. Does not advance shard time. A switchover is
-    /// lossless and does not need this call.
-    pub fn take_over(&mut self, now: Instant) {
-        self.shared.took_over_at = Some(self.now.max(now));
-    }
-
-    /// Makes every connection send its first unacknowledged segment or an ACK after a takeover, starting with the most
-    /// recently active. Each call emits at most as many packets as a step, so call it until
-    /// [`kicks_next`](Self::kicks_next) returns `None`. A connection that sends during an intervening step is kicked in
-    /// that step.
-    ///
-    /// Every replica must make the same sequence of calls.
-    pub fn kick<E: Egress>(&mut self, now: Instant, egress: &mut E) {
-        self.now = self.now.max(now);
+    pub(super) fn kick<E: Egress>(&mut self, egress: &mut E) {
         if let Some(mut round) = self.kick.advance(self.now, &mut self.slots) {
             let mut budget = self.config.max_packets_per_step;
             while budget > 0
@@ -38,7 +24,7 @@ impl Shard {
         self.shared.digest.fold(self.now.as_micros());
     }
 
-    /// Returns the rank of the next [`kick`](Self::kick) call, or `None` if no kick is in progress. The rank is 0 while
+    /// Returns the rank of the next [kick](super::Input::Kick), or `None` if no kick is in progress. The rank is 0 while
     /// connections are being sorted, then increases by one for each doubling of idle time.
     #[must_use]
     pub fn kicks_next(&self) -> Option<u16> {

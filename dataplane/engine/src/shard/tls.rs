@@ -1,14 +1,13 @@
 //! The interface through which a worker performs the TLS handshakes of a shard's clients.
 
 use super::{ConnectionId, Shard};
+use crate::connections::connections;
 use crate::egress::Egress;
 use crate::relay::ProxyStatus;
-use crate::time::Instant;
 use crate::tls::driver::Handshakes;
 use crate::tls::queues::Stage;
 use crate::tls::{
-    Details, HandshakeId, HandshakeRequest, HandshakeResult, Secret, TicketKey, TlsCounts,
-    TlsFailure,
+    Details, HandshakeId, HandshakeRequest, HandshakeResult, TicketKey, TlsCounts, TlsFailure,
 };
 
 impl Shard {
@@ -61,15 +60,6 @@ impl Shard {
         &self.shared.tls.ticket_keys
     }
 
-    /// Adds a key for session tickets. Of the existing keys, only the newest is kept. Replicated like a
-    /// [`step`](Self::step).
-    pub fn add_ticket_key(&mut self, now: Instant, secret: &Secret<[u8; 32]>) {
-        self.now = self.now.max(now);
-        let keys = &mut self.shared.tls.ticket_keys;
-        keys.truncate(keys.capacity() - 1);
-        keys.insert(0, TicketKey { secret: secret.clone(), added_at: self.now });
-    }
-
     /// Returns whether [`next_handshake`](Self::next_handshake) has a request.
     #[inline]
     #[must_use]
@@ -117,17 +107,10 @@ impl Shard {
         })
     }
 
-    /// Applies the result of a handshake step, unless it is outdated. Replicated like a [`step`](Self::step).
-    pub fn apply_handshake<E: Egress>(
-        &mut self,
-        now: Instant,
-        result: &HandshakeResult,
-        egress: &mut E,
-    ) {
-        self.now = self.now.max(now);
+    pub(super) fn apply_handshake<E: Egress>(&mut self, result: &HandshakeResult, egress: &mut E) {
         if self.shared.tls.pending(result.id).is_some() {
             self.handshakes().finish_step(result.id.slot, result);
-            self.enqueue(result.id.slot);
+            connections!(self).enqueue(result.id.slot);
         }
         self.send_all(egress, self.config.max_packets_per_step);
     }

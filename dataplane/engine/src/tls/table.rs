@@ -105,6 +105,11 @@ impl Sessions {
         }
     }
 
+    pub fn add_ticket_key(&mut self, now: Instant, secret: &Secret<[u8; 32]>) {
+        self.ticket_keys.truncate(self.ticket_keys.capacity() - 1);
+        self.ticket_keys.insert(0, TicketKey { secret: secret.clone(), added_at: now });
+    }
+
     /// Returns false only if there are no sessions. Use only as an optimization, since replicas may disagree on it.
     #[inline(always)]
     pub fn is_used(&self) -> bool {

@@ -3,6 +3,8 @@
 use super::segment::{MAX_HEADER_LEN, Segment, SegmentHeader, ip_header_len};
 use super::{Checksums, checksum, ipv6};
 use crate::egress::{Egress, Outgoing};
+use crate::shard::{Arrival, Input, NO_SLOT, Shard};
+use crate::time::Instant;
 
 /// Records the packets that a shard sends, without completing their checksums.
 #[derive(Default)]
@@ -32,4 +34,12 @@ pub fn verified(packet: &[u8]) -> Segment<'_> {
 pub fn ipv6_header(addresses: [&str; 2], protocol: u8, hop_limit: u8) -> ipv6::Header {
     let [source, destination] = addresses.map(|text| text.parse().unwrap());
     ipv6::Header { source, destination, protocol, hop_limit, traffic_class: 0, flow_label: 0 }
+}
+
+/// Steps a shard with the packets of `segments`, and returns what it sends.
+pub(crate) fn step(shard: &mut Shard, now: Instant, segments: &[Segment<'_>]) -> Packets {
+    let arrivals = segments.iter().map(|segment| Arrival { packet: segment.packet, slot: NO_SLOT });
+    let mut out = Packets::default();
+    shard.apply(now, Input::Segments(&Vec::from_iter(arrivals)), &mut out).unwrap();
+    out
 }

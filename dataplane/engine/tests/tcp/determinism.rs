@@ -12,7 +12,7 @@ use engine::time::Instant;
 use crate::support::link::Quality;
 use crate::support::pair::Pair;
 use crate::support::{
-    DISCARD, DISCARD_INDEX, ECHO, STREAM, STREAM_N, config, parse, parse_all, shard,
+    DISCARD, DISCARD_INDEX, ECHO, STREAM, STREAM_N, Step, config, parse, parse_all, shard,
 };
 
 /// The environment variable that marks the child process.

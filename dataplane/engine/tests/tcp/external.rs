@@ -3,12 +3,12 @@
 use engine::service::ByteStream;
 use engine::service::external::Events;
 use engine::settings::SettingsBuilder;
-use engine::shard::{ConnectError, ConnectionId, End, Ready, Shard};
+use engine::shard::{Client, ConnectError, ConnectionId, End, Ready, Shard};
 use engine::time::Instant;
 
 use crate::support::{
-    DISCARD, ECHO, Recorder, STREAM_N, app_config, client, config, copy_of, parse_all, read_all,
-    server, shard,
+    DISCARD, ECHO, Recorder, STREAM_N, Step, app_config, client, client_shard, config, copy_of,
+    parse_all, read_all, server, shard,
 };
 
 /// An upper bound on the number of steps, well above what any of these tests needs.
@@ -17,7 +17,7 @@ const MAX_STEPS: usize = 10_000;
 /// The test application: a client shard with one service, connected directly to a server shard.
 struct Program {
     now_us: u64,
-    client: Shard,
+    client: Client,
     server: Shard,
     to_client: Vec<Vec<u8>>,
     report_count: Vec<Ready>,
@@ -31,7 +31,7 @@ impl Program {
     fn new() -> Program {
         Program {
             now_us: 1_000_000,
-            client: shard(client_config()),
+            client: client_shard(client_config()),
             server: shard(config()),
             to_client: Vec::new(),
             report_count: Vec::new(),
@@ -49,7 +49,7 @@ impl Program {
     }
 
     /// Runs one iteration of the application's poll loop, calling `act` for each ready connection.
-    fn poll(&mut self, act: &mut impl FnMut(&mut Shard, Ready)) {
+    fn poll(&mut self, act: &mut impl FnMut(&mut Client, Ready)) {
         self.now_us += 10;
         let mut out = Recorder::default();
         let arrived = std::mem::take(&mut self.to_client);
@@ -64,7 +64,7 @@ impl Program {
         self.to_client = back.packets;
     }
 
-    fn run(&mut self, done: impl Fn(&Program) -> bool, mut act: impl FnMut(&mut Shard, Ready)) {
+    fn run(&mut self, done: impl Fn(&Program) -> bool, mut act: impl FnMut(&mut Client, Ready)) {
         for _ in 0..MAX_STEPS {
             if done(self) {
                 return;
@@ -79,7 +79,7 @@ impl Program {
     }
 
     /// Runs until a connection has ended.
-    fn end(&mut self, act: impl FnMut(&mut Shard, Ready)) -> End {
+    fn end(&mut self, act: impl FnMut(&mut Client, Ready)) -> End {
         self.run(|program| program.report_count.iter().any(|ready| ready.end.is_some()), act);
         self.report_count
             .iter()
@@ -88,11 +88,11 @@ impl Program {
     }
 }
 
-fn write(shard: &mut Shard, id: ConnectionId, bytes: &[u8]) -> usize {
+fn write(shard: &mut Client, id: ConnectionId, bytes: &[u8]) -> usize {
     shard.stream(id).expect("the connection must exist").write(bytes)
 }
 
-fn read(shard: &mut Shard, id: ConnectionId) -> Vec<u8> {
+fn read(shard: &mut Client, id: ConnectionId) -> Vec<u8> {
     read_all(&mut shard.stream(id).expect("the connection must exist"))
 }
 
@@ -215,7 +215,7 @@ fn upload_resumes_when_writable() {
 
 #[test]
 fn take_in_plus_flush_equals_step() {
-    let (mut whole, mut halves) = (Program::new(), shard(config()));
+    let (mut whole, mut halves) = (Program::new(), client_shard(config()));
     let id = whole.open(4000, ECHO);
     let mut packets = Vec::new();
     for round in 0..20_u64 {
@@ -247,7 +247,7 @@ fn snapshot_preserves_unreported_events() {
     let mut out = Recorder::default();
     let arrived = std::mem::take(&mut program.to_client);
     program.client.take_in(program.now(), &parse_all(&arrived), &mut out);
-    let mut copy = copy_of(&program.client, &client_config());
+    let mut copy = Client::from(copy_of(&program.client, &client_config()));
     let ready = copy.next_ready().expect("the open event must still be pending");
     assert_eq!((ready.id, ready.end), (id, None));
     assert!(ready.events.has(Events::OPENED));

@@ -9,13 +9,15 @@ use engine::seq::SeqNumber;
 use engine::settings::{
     AtLimit, PoolMode, PoolSettings, ProxyHeader, ServiceKind, ServiceSettings, SettingsBuilder,
 };
-use engine::shard::{Arrival, BackendChange, BackendUpdate, ForwardChange, NO_SLOT, Shard};
+use engine::shard::{Arrival, BackendChange, BackendUpdate, ForwardChange, Input, NO_SLOT, Shard};
 use engine::shard::{CommonState, Remembered};
 use engine::time::Instant;
 use engine::wire::segment::{Segment, SegmentHeader};
 use engine::wire::tcp::{Flags, Options};
 
-use crate::support::{Recorder, build_packet, content, copy_of, parse, reload, restore, saved};
+use crate::support::{
+    Recorder, Step, build_packet, content, copy_of, parse, reload, restore, saved,
+};
 
 const SHARDS: u16 = 4;
 const SHARD: u16 = 2;
@@ -69,8 +71,8 @@ impl Harness {
     /// Delivers a packet to the shard, and returns the emitted packets with their next hops.
     pub fn step(&mut self, packet: &[u8]) -> Vec<(Addr, Vec<u8>)> {
         let (now, mut sent) = (self.now(), Recorder::default());
-        let arrival = [Arrival { packet, slot: NO_SLOT }].into_iter();
-        self.shard.step_packets(now, arrival, &mut sent).expect("the packet must be valid");
+        let input = Input::Segments(&[Arrival { packet, slot: NO_SLOT }]);
+        self.shard.apply(now, input, &mut sent).expect("the packet must be valid");
         self.shard.check().expect("the shard invariants must hold");
         sent.next_hops.into_iter().zip(sent.packets).collect()
     }
@@ -85,7 +87,9 @@ impl Harness {
 
     pub fn apply_change(&mut self, id: u32, change: ForwardChange) {
         let now = self.now();
-        self.shard.apply_forward_changes(now, [(id, change)].into_iter());
+        self.shard
+            .apply(now, Input::ForwardChanges(&[(id, change)]), &mut Recorder::default())
+            .unwrap();
         self.shard.check().expect("the shard invariants must hold");
     }
 
@@ -100,7 +104,7 @@ impl Harness {
     fn command(&mut self, backend: u16, change: BackendChange) {
         let now = self.now();
         let command = BackendUpdate { pool: 0, backend, change, ends: true };
-        self.shard.update_backend(now, &command, &mut Recorder::default());
+        self.shard.apply(now, Input::Command(&command), &mut Recorder::default()).unwrap();
         self.shard.check().expect("the shard invariants must hold");
     }
 

@@ -4,7 +4,7 @@ use engine::egress::{Egress, Outgoing};
 use engine::time::Instant;
 
 use crate::support::peer::{ACK, Peer, SYN, sack_options};
-use crate::support::{DISCARD, ECHO, Recorder, STREAM, config, parse, pattern};
+use crate::support::{DISCARD, ECHO, Recorder, STREAM, Step, config, parse, pattern};
 
 /// An egress that records the length of each GSO segment and splits it into wire segments.
 #[derive(Default)]

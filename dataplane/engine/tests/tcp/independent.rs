@@ -11,8 +11,8 @@ use engine::time::Instant;
 
 use crate::support::link::{Link, Quality};
 use crate::support::{
-    CLIENT, CLIENT_V6, ECHO, FILE_LEN, HTTP, Recorder, SERVER, SERVER_V6, STREAM, STREAM_N, body,
-    config, parse_all, pattern, shard,
+    CLIENT, CLIENT_V6, ECHO, FILE_LEN, HTTP, Recorder, SERVER, SERVER_V6, STREAM, STREAM_N, Step,
+    body, config, parse_all, pattern, shard,
 };
 
 /// The client's network device, which holds the received packets and the packets to send.

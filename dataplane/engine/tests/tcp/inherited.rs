@@ -115,7 +115,7 @@ fn snapshot_preserves_how_far_peer_is_ahead() {
     peer.send(ACK, 1, 7, b"abc");
     let restored = copy_of(&peer.shard, &early_commit());
     assert_eq!(restored.full_digest(), peer.shard.full_digest());
-    peer.shard = restored;
+    peer.shard = restored.into();
     let replies = peer.send(ACK, 4, 7, b"defgh");
     assert_eq!((replies[0].seq, replies[0].payload.as_slice()), (7, &b"gh"[..]));
 }

@@ -10,8 +10,8 @@ use crate::support::link::Quality;
 use crate::support::pair::Pair;
 use crate::support::peer::{ACK, Peer, sack_options};
 use crate::support::{
-    CLIENT, DISCARD, DISCARD_INDEX, ECHO, Recorder, SERVER, SERVER_V6, STREAM, config, copy_of,
-    parse, shard,
+    CLIENT, DISCARD, DISCARD_INDEX, ECHO, Recorder, SERVER, SERVER_V6, STREAM, client_shard,
+    config, copy_of, parse,
 };
 
 #[test]
@@ -53,7 +53,7 @@ fn ipv4_and_ipv6_connections_with_same_ports_are_distinct() {
 
 #[test]
 fn mixed_ip_versions_are_rejected() {
-    let mut shard = shard(config());
+    let mut shard = client_shard(config());
     let (local, remote) = (Endpoint::new(CLIENT, 1), Endpoint::new(SERVER_V6, 7));
     let refused = shard.open(Instant::ZERO, local, remote, 0);
     assert_eq!(refused, Err(ConnectError::MixedVersions));

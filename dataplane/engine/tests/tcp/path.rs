@@ -3,6 +3,7 @@
 use engine::addr::Flow;
 use engine::seq::SeqNumber;
 use engine::settings::SettingsBuilder;
+use engine::shard::Input;
 use engine::time::Instant;
 use engine::wire::icmp_error::{IcmpError, IcmpErrorKind};
 
@@ -40,7 +41,9 @@ fn run_with_icmp(pair: &mut Pair, us: u64) {
             let error = IcmpError { flow, seq: segment.seq, kind };
             if pair.server.accepts_error(&error) {
                 let mut out = Recorder::default();
-                pair.server.icmp_error(Instant::from_micros(pair.now_us), &error, &mut out);
+                pair.server
+                    .apply(Instant::from_micros(pair.now_us), Input::Icmp(&error), &mut out)
+                    .unwrap();
                 let now_us = pair.now_us;
                 out.packets.into_iter().for_each(|packet| pair.link.send(now_us, false, packet));
             }
@@ -126,7 +129,9 @@ fn too_big_error_must_refer_to_segment_in_flight() {
     assert!(!peer.shard.accepts_error(&error(&peer, 5001, IcmpErrorKind::TooBig { mtu: 1040 })));
     let implausible = error(&peer, 5001, IcmpErrorKind::TooBig { mtu: 68 });
     let mut out = Recorder::default();
-    peer.shard.icmp_error(Instant::from_micros(peer.now_us), &implausible, &mut out);
+    peer.shard
+        .apply(Instant::from_micros(peer.now_us), Input::Icmp(&implausible), &mut out)
+        .unwrap();
     assert_eq!(peer.info().map(|info| info.mss), Some(512));
     assert_eq!(parse(&out.packets[0]).payload.len(), 512);
 }
@@ -138,16 +143,19 @@ fn hard_errors_abort_only_unestablished_connections() {
     peer.connect_from_shard(DISCARD_INDEX);
     let mut out = Recorder::default();
     let now = Instant::from_micros(peer.now_us);
-    peer.shard.icmp_error(now, &error(&peer, 0, IcmpErrorKind::Soft), &mut out);
+    let soft = error(&peer, 0, IcmpErrorKind::Soft);
+    peer.shard.apply(now, Input::Icmp(&soft), &mut out).unwrap();
     assert_eq!(peer.shard.memory().connections, 1);
     let stale = IcmpError { seq: SeqNumber(1), ..error(&peer, 0, IcmpErrorKind::Hard) };
-    peer.shard.icmp_error(now, &stale, &mut out);
+    peer.shard.apply(now, Input::Icmp(&stale), &mut out).unwrap();
     assert_eq!(peer.shard.memory().connections, 1);
-    peer.shard.icmp_error(now, &error(&peer, 0, IcmpErrorKind::Hard), &mut out);
+    let hard = error(&peer, 0, IcmpErrorKind::Hard);
+    peer.shard.apply(now, Input::Icmp(&hard), &mut out).unwrap();
     assert_eq!(peer.shard.memory().connections, 0);
     let mut peer = Peer::new(config(), STREAM);
     peer.handshake(&sack_options());
-    peer.shard.icmp_error(now, &error(&peer, 1, IcmpErrorKind::Hard), &mut out);
+    let hard = error(&peer, 1, IcmpErrorKind::Hard);
+    peer.shard.apply(now, Input::Icmp(&hard), &mut out).unwrap();
     assert_eq!(peer.shard.memory().connections, 1);
     assert!(out.packets.is_empty());
 }
@@ -166,7 +174,7 @@ fn ipv6_too_big_counts_header_and_ignores_mtu_below_1280() {
     for (mtu, mss) in [(600, MSS_1400 - 20), (1279, MSS_1400 - 20), (1280, MSS_1280 - 20)] {
         let error = IcmpError { flow, seq: segment.seq, kind: IcmpErrorKind::TooBig { mtu } };
         assert_eq!(pair.server.accepts_error(&error), mtu == 1280);
-        pair.server.icmp_error(now, &error, &mut Recorder::default());
+        pair.server.apply(now, Input::Icmp(&error), &mut Recorder::default()).unwrap();
         assert_eq!(
             pair.server_info(local).expect("the connection must exist").mss,
             mss,

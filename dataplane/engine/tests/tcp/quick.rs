@@ -2,7 +2,7 @@
 //! after every step, so that replicas may use either.
 
 use engine::settings::{CommitRule, Ecn, SettingsBuilder, TcpConfig};
-use engine::shard::{Arrival, NO_SLOT, Shard};
+use engine::shard::{Arrival, Client, Input, NO_SLOT, Shard};
 use engine::time::Instant;
 use engine::wire::plain::Plain;
 use engine::wire::tcp::{Flags, Options};
@@ -11,15 +11,16 @@ use crate::support::link::Quality;
 use crate::support::pair::Pair;
 use crate::support::peer::{ACK, FIN_ACK, Peer};
 use crate::support::{
-    DISCARD, DISCARD_INDEX, ECHO, HTTP, Random, Recorder, STREAM, config, kick, parse_all, shard,
+    DISCARD, DISCARD_INDEX, ECHO, HTTP, Random, Recorder, STREAM, Step, config, kick, parse_all,
+    shard,
 };
 
 const STREAM_INDEX: u16 = 2;
 
-/// Three shards that receive the same input: as parsed segments, as raw packets, and as parsed
-/// segments with header prediction disabled.
+/// Three shards that receive the same input: as parsed segments, as raw packets, and as raw
+/// packets with header prediction disabled.
 struct ShardTrio {
-    predicted: Shard,
+    predicted: Client,
     packets: Shard,
     general: Shard,
     steps: u64,
@@ -31,14 +32,15 @@ impl ShardTrio {
     fn new(config: &SettingsBuilder) -> ShardTrio {
         let [predicted, packets, mut general] = [(); 3].map(|()| shard(config.clone()));
         general.disable_prediction();
-        ShardTrio { predicted, packets, general, steps: 0, found: 0 }
+        ShardTrio { predicted: predicted.into(), packets, general, steps: 0, found: 0 }
     }
 
     fn step(&mut self, now_us: u64, packets: &[Vec<u8>]) {
         let now = Instant::from_micros(now_us);
         let segments = parse_all(packets);
         let mut out = [(); 3].map(|()| Recorder::default());
-        self.predicted.step(now, &segments, &mut out[0]);
+        self.predicted.take_in(now, &segments, &mut out[0]);
+        self.predicted.flush(&mut out[0]);
         self.general.step(now, &segments, &mut out[2]);
         let arrivals: Vec<_> = packets
             .iter()
@@ -55,7 +57,7 @@ impl ShardTrio {
             })
             .collect();
         self.found += arrivals.iter().filter(|arrival| arrival.slot != NO_SLOT).count() as u64;
-        let parsed = self.packets.step_packets(now, arrivals.into_iter(), &mut out[1]);
+        let parsed = self.packets.apply(now, Input::Segments(&arrivals), &mut out[1]);
         assert_eq!(parsed, Ok(()));
         self.compare(&out);
     }
@@ -63,7 +65,7 @@ impl ShardTrio {
     fn take_over(&mut self, now_us: u64) -> Vec<Vec<u8>> {
         let now = Instant::from_micros(now_us);
         let mut out = [(); 3].map(|()| Recorder::default());
-        let shards = [&mut self.predicted, &mut self.packets, &mut self.general];
+        let shards = [&mut *self.predicted, &mut self.packets, &mut self.general];
         for (shard, out) in shards.into_iter().zip(&mut out) {
             shard.take_over(now);
             kick(shard, now, out);
@@ -77,7 +79,7 @@ impl ShardTrio {
         let step = self.steps;
         assert_eq!(out[0].packets, out[2].packets, "packets differ in step {step}");
         assert_eq!(out[1].packets, out[2].packets, "packets differ in step {step}");
-        for shard in [&self.predicted, &self.packets] {
+        for shard in [&*self.predicted, &self.packets] {
             assert_eq!(shard.digest(), self.general.digest(), "step {step}");
             assert_eq!(shard.next_deadline(), self.general.next_deadline(), "step {step}");
             if step.is_multiple_of(16) {

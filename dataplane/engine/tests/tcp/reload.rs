@@ -6,12 +6,12 @@ use engine::content::{Content, SourceFile};
 use engine::egress::CountingEgress;
 use engine::service::ByteStream;
 use engine::settings::{ServiceKind, ServiceSettings, SettingsBuilder};
-use engine::shard::{ConnectionId, Misfit, ReloadError, Shard};
+use engine::shard::{Client, ConnectionId, Input, Misfit, ReloadError, Shard};
 use engine::time::Instant;
 
 use crate::support::{
-    DISCARD, ECHO, HTTP, Recorder, SERVER, app_config, body, client, config, parse_all, read_all,
-    saved, server, shard,
+    DISCARD, ECHO, HTTP, Recorder, SERVER, Step, app_config, body, client, client_shard, config,
+    parse_all, read_all, saved, server, try_reload,
 };
 
 const NEW_PORT: u16 = 77;
@@ -30,7 +30,7 @@ fn files(byte: u8) -> Arc<Content> {
 /// A client shard, a server shard, and a backup that runs the same steps as the server.
 struct World {
     now_us: u64,
-    clients: Shard,
+    clients: Client,
     server: Shard,
     backup: Shard,
     to_clients: Vec<Vec<u8>>,
@@ -46,7 +46,7 @@ impl World {
         let server = || Shard::new(0, config.clone().build().unwrap(), files(OLD));
         World {
             now_us: 1_000_000,
-            clients: shard(clients),
+            clients: client_shard(clients),
             server: server(),
             backup: server(),
             to_clients: Vec::new(),
@@ -133,11 +133,8 @@ impl World {
 
     fn reload(&mut self, config: &SettingsBuilder, files: &Arc<Content>) {
         let (now, mut out) = (self.now(), Recorder::default());
-        let config = config.clone().build().unwrap();
-        self.server.apply_settings(now, &config, files, &|_, _| false, &mut out).unwrap();
-        self.backup
-            .apply_settings(now, &config, files, &|_, _| false, &mut CountingEgress::default())
-            .unwrap();
+        try_reload(&mut self.server, now, config, files, &mut out).unwrap();
+        try_reload(&mut self.backup, now, config, files, &mut CountingEgress::default()).unwrap();
         self.to_clients.extend(out.packets);
         self.compare();
     }
@@ -237,8 +234,11 @@ fn node_without_old_files_resets_only_their_downloads() {
     let missing: Vec<u16> = world.server.services_without_files().collect();
     assert_eq!((missing.len(), world.backup.services_without_files().count()), (1, 0));
     let (now, mut out) = (world.now(), Recorder::default());
-    world.server.abort_downloads(now, missing[0], &mut out);
-    world.backup.abort_downloads(now, missing[0], &mut CountingEgress::default());
+    world.server.apply(now, Input::EndDownloads(missing[0]), &mut out).unwrap();
+    world
+        .backup
+        .apply(now, Input::EndDownloads(missing[0]), &mut CountingEgress::default())
+        .unwrap();
     world.to_clients.extend(out.packets);
     world.get(idle, "/small");
     world.send_bytes(echo, b"here");
@@ -316,19 +316,13 @@ fn invalid_reload_is_rejected_without_effect() {
     let mut world = World::new(config());
     let before = world.server.digest();
     let mut reload_error = |new: &SettingsBuilder| {
-        let (now, new) = (world.now(), new.clone().build().unwrap());
-        let error = world.server.apply_settings(
-            now,
-            &new,
-            &files(NEW),
-            &|_, _| false,
-            &mut Recorder::default(),
-        );
+        let now = world.now();
+        let error = try_reload(&mut world.server, now, new, &files(NEW), &mut Recorder::default());
         assert_eq!(world.server.digest(), before);
         error.unwrap_err()
     };
-    assert_eq!(reload_error(&config().with(|it| it.mtu = 1400)), ReloadError::Fixed);
+    assert_eq!(reload_error(&config().with(|it| it.mtu = 1400)), ReloadError::Fixed.into());
     let mut majority = config();
     majority.services[0].commit = engine::settings::CommitRule::Majority;
-    assert_eq!(reload_error(&majority), ReloadError::Majority);
+    assert_eq!(reload_error(&majority), ReloadError::Majority.into());
 }

@@ -2,10 +2,12 @@
 
 use engine::service::ByteStream;
 use engine::settings::{ServiceKind, ServiceSettings, SettingsBuilder};
-use engine::shard::{ConnectionId, Shard};
+use engine::shard::{Client, ConnectionId};
 use engine::time::Instant;
 
-use crate::support::{Recorder, client, config, parse, parse_all, server, shard};
+use crate::support::{
+    Recorder, Step, client, client_shard, config, parse, parse_all, server, shard,
+};
 
 fn external(port: u16) -> ServiceSettings {
     ServiceSettings::new("program", port, ServiceKind::External)
@@ -16,8 +18,8 @@ fn app_config(services: Vec<ServiceSettings>) -> SettingsBuilder {
 }
 
 /// Returns an application's shard that has one established connection to another shard.
-fn connected(ours: SettingsBuilder) -> (Shard, ConnectionId) {
-    let (mut local_shard, mut peer) = (shard(ours), shard(app_config(vec![external(80)])));
+fn connected(ours: SettingsBuilder) -> (Client, ConnectionId) {
+    let (mut local_shard, mut peer) = (client_shard(ours), shard(app_config(vec![external(80)])));
     let mut out = Recorder::default();
     let now = Instant::from_micros(1000);
     let id = local_shard

@@ -3,6 +3,7 @@
 use engine::egress::CountingEgress;
 use engine::seq::SeqNumber;
 use engine::settings::SettingsBuilder;
+use engine::shard::Input;
 use engine::tcp::State;
 use engine::time::Instant;
 
@@ -123,14 +124,14 @@ fn kick_is_paced_and_starts_with_the_most_recently_active() {
     }
     let mut out = Recorder::default();
     let now = Instant::from_micros(peer.now_us + 50_000);
-    peer.shard.kick(now, &mut out);
+    peer.shard.apply(now, Input::Kick, &mut out).unwrap();
     assert!(
         out.packets.is_empty(),
         "the first call must not send: other shards may have more recently active connections"
     );
     while peer.shard.kicks_next().is_some() {
         let before = out.packets.len();
-        peer.shard.kick(now, &mut out);
+        peer.shard.apply(now, Input::Kick, &mut out).unwrap();
         assert!(out.packets.len() - before <= 4);
     }
     let ports: Vec<u16> =
@@ -178,7 +179,10 @@ impl ManyConnections {
     fn kick(&mut self) -> Vec<u16> {
         let mut out = Recorder::default();
         self.peer.now_us += 10;
-        self.peer.shard.kick(Instant::from_micros(self.peer.now_us), &mut out);
+        self.peer
+            .shard
+            .apply(Instant::from_micros(self.peer.now_us), Input::Kick, &mut out)
+            .unwrap();
         out.packets.iter().map(|packet| parse(packet).flow.local.port).collect()
     }
 }
@@ -225,7 +229,12 @@ fn kick_in_progress_continues_in_a_restored_shard() {
     for batch in 0..20 {
         let mut copy = copy_of(&many.peer.shard, &large_config());
         many.kick();
-        copy.kick(Instant::from_micros(many.peer.now_us), &mut CountingEgress::default());
+        copy.apply(
+            Instant::from_micros(many.peer.now_us),
+            Input::Kick,
+            &mut CountingEgress::default(),
+        )
+        .unwrap();
         assert_eq!(copy.kicks_next(), many.peer.shard.kicks_next());
         assert_eq!(copy.full_digest(), many.peer.shard.full_digest(), "batch {batch}");
     }

@@ -13,7 +13,7 @@ pub const MAX_STEP_WORK: u64 = 2_100_000;
 /// Runs one step and checks its work. A copy that is restored from a snapshot must reach the same state.
 pub fn step(peer: &mut Peer, config: &SettingsBuilder, packets: &[Vec<u8>]) -> Vec<Reply> {
     let before = peer.shard.work_done();
-    let mut copy = Peer { shard: copy_of(&peer.shard, config), ..*peer };
+    let mut copy = Peer { shard: copy_of(&peer.shard, config).into(), ..*peer };
     let replies = peer.deliver(packets);
     assert!(copy.deliver(packets) == replies && copy.shard.digest() == peer.shard.digest());
     let work = peer.shard.work_done() - before;

@@ -13,8 +13,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use engine::egress::CountingEgress;
 use engine::settings::SettingsBuilder;
-use engine::shard::Shard;
+use engine::shard::{Input, Shard};
 use engine::time::Instant;
 use engine::tls::{
     Details, Established, HandshakeRequest, HandshakeResult, Outcome, Secret, TlsFailure, Version,
@@ -138,7 +139,13 @@ impl Node {
         });
         let mut shard = Shard::new(0, config.build().unwrap(), Arc::default());
         for &byte in keys.iter().rev() {
-            shard.add_ticket_key(Instant::ZERO, &Secret::new([byte; 32]));
+            shard
+                .apply(
+                    Instant::ZERO,
+                    Input::TicketKey(&Secret::new([byte; 32])),
+                    &mut CountingEgress::default(),
+                )
+                .unwrap();
         }
         self.acceptor.set_ticket_keys(group, shard.ticket_keys());
     }

@@ -292,7 +292,7 @@ impl Findings {
     }
 
     /// Returns the pool and index of each backend that has a check, and is not known to pass it.
-    pub(super) fn not_passed(&self) -> impl Iterator<Item = (usize, usize)> {
+    pub(crate) fn not_passed(&self) -> impl Iterator<Item = (usize, usize)> {
         self.checks.iter().zip(&self.backends).flat_map(|(check, states)| {
             let has_passed =
                 |index: &usize| matches!(states[*index].load(Ordering::Relaxed), UP | PASSED);

@@ -1,7 +1,6 @@
 //! Sans-I/O health checks of relay backends. `prober` opens the connections, `dialog` implements the protocols, and
 //! `findings` shares the results among workers. The worker's `monitor` module drives the checks.
 
-pub(crate) mod bitmap;
 mod command;
 mod dialog;
 mod fault;

@@ -10,7 +10,7 @@ use engine::egress::Egress;
 use engine::service::ByteStream;
 use engine::service::external::Events;
 use engine::settings::{ServiceKind, ServiceSettings, SettingsBuilder, TcpConfig};
-use engine::shard::{ConnectError, ConnectionId, End, Ready, Shard};
+use engine::shard::{Client, ConnectError, ConnectionId, End, Ready, Shard};
 use engine::time::Instant;
 use engine::wire::segment::Segment;
 
@@ -48,7 +48,7 @@ const NO_OWNER: u32 = u32::MAX;
 
 /// Schedules and performs the health checks of all backends.
 pub(crate) struct Prober {
-    shard: Shard,
+    shard: Client,
     findings: Arc<Findings>,
     targets: Box<[Target]>,
     /// For each connection, the index of its target, or [`NO_OWNER`].
@@ -140,7 +140,8 @@ impl Prober {
                 0,
                 config.build().expect("the settings should be valid"),
                 Arc::new(Content::default()),
-            ),
+            )
+            .into(),
             findings,
             tls_jobs: TlsJobs::new(targets.len()),
             tls_poll_us: u64::MAX,

@@ -10,7 +10,7 @@ use engine::pool::BackendCounts;
 use engine::service::ByteStream;
 use engine::service::external::Events;
 use engine::settings::{PoolSettings, ProxyHeader, ServiceKind, ServiceSettings, SettingsBuilder};
-use engine::shard::{End, Shard};
+use engine::shard::{Client, End, Shard};
 use engine::time::Instant;
 use engine::wire::Checksums;
 use engine::wire::segment::Segment;
@@ -84,7 +84,7 @@ struct World {
     now_us: u64,
     prober: Prober,
     findings: Arc<Findings>,
-    backend: Shard,
+    backend: Client,
     script: Script,
     to_prober: Wire,
     /// The number of connections that the backend accepted, how they ended, and the data it received.
@@ -113,7 +113,7 @@ impl World {
             now_us: 0,
             prober: Prober::new(Arc::clone(&findings), lan(), 7),
             findings,
-            backend: Shard::new(0, config.build().unwrap(), Arc::new(Content::default())),
+            backend: Shard::new(0, config.build().unwrap(), Arc::new(Content::default())).into(),
             script,
             to_prober: Wire::default(),
             accepted: 0,

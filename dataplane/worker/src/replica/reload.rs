@@ -10,16 +10,18 @@
 
 use std::sync::Arc;
 
+use engine::pool::unchecked;
+use engine::settings::Settings;
+use engine::shard::Input;
 use engine::time::Instant;
 
-use crate::checks::{Findings, bitmap};
+use crate::checks::Findings;
 use crate::config::GroupConfig;
 use crate::io::Io;
 use crate::loaded_settings::LoadedSettings;
 use crate::nic::Nic;
 
 use super::Replica;
-use super::input::Input;
 use super::primary::backup_backends::pools_on_backups;
 use super::primary::early::LastSent;
 use super::primary::step::Now;
@@ -51,16 +53,16 @@ impl<F> Shards<F> {
 }
 
 impl<F> Slot<F> {
-    /// Updates the slot's unreplicated state after its shard has switched to `settings`.
-    pub(super) fn apply_settings(&mut self, now: Instant, settings: &LoadedSettings) {
-        self.guard.apply_settings(&settings.config, now);
+    /// Updates the slot's unreplicated state after its shard has switched to new settings.
+    pub(super) fn apply_settings(&mut self, now: Instant, number: u64, config: &Arc<Settings>) {
+        self.guard.apply_settings(config, now);
         self.tracker.reserve(&self.shard);
         if !self.last_sent.is_enabled() {
-            self.last_sent = LastSent::new(&settings.config);
+            self.last_sent = LastSent::new(config);
         }
         // Queued commands refer to backends by their old indices.
         self.commands.clear();
-        self.settings = settings.number;
+        self.settings = number;
     }
 }
 
@@ -121,7 +123,7 @@ impl<N: Nic> Replica<N> {
     pub(super) fn sync_settings(&mut self, now: Now, io: &mut Io<N>) -> bool {
         let settings = self.settings_to_log();
         let unchecked = match &settings {
-            Some(new) => bitmap::of_unchecked(&new.config, &new.checks),
+            Some(new) => unchecked::bitmap(&new.config, new.checks.not_passed()),
             None => Vec::new(),
         };
 
@@ -140,10 +142,10 @@ impl<N: Nic> Replica<N> {
             }
             let had_clients = self.shards.slots[index].shard.has_sticky_clients();
             let on_backups = pools_on_backups(&self.shards.slots[index].shard);
-            if !self.log_and_step(index, now, Input::Settings(settings, &unchecked), io) {
+            if !self.log_and_step(index, now, settings.as_input(&unchecked), io) {
                 return false;
             }
-            self.shards.slots[index].apply_settings(now.shard, settings);
+            self.shards.slots[index].apply_settings(now.shard, settings.number, &settings.config);
             self.shards.slots[index].leave_backups(&on_backups, settings);
 
             // Dropping the sticky clients of all shards at once could delay the heartbeats.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use contract::{Directive, Epoch, Incarnation, Role};
 use engine::egress::CountingEgress;
-use engine::shard::Shard;
+use engine::shard::{Input, Shard};
 use engine::time::Instant;
 use engine::wire::ethernet::{ETHERTYPE_ARP, ETHERTYPE_IPV4, Header};
 use engine::wire::segment::Segment;
@@ -39,7 +39,8 @@ fn log_of(steps: u64) -> Vec<Vec<u8>> {
     let mut session = Session::new(SessionConfig::for_datagrams(0, MAX_DATAGRAM));
     session.open(Epoch(1), Incarnation(100), Incarnation(101), &protection());
     for step in 1..=steps {
-        shard.step(Instant::from_micros(step), &[], &mut CountingEgress::default());
+        let now = Instant::from_micros(step);
+        shard.apply(now, Input::Segments(&[]), &mut CountingEgress::default()).unwrap();
         session.append(0, RecordKind::Input, &[&step.to_le_bytes()]).unwrap();
     }
     session.append(0, RecordKind::Digest, &[&shard.digest().to_le_bytes()]).unwrap();

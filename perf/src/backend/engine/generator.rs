@@ -7,7 +7,7 @@ use arrayvec::ArrayVec;
 use engine::addr::{Endpoint, Flow};
 use engine::service::ByteStream;
 use engine::service::external::Events as ShardEvents;
-use engine::shard::{ConnectError, End, Ready, Shard};
+use engine::shard::{Client, ConnectError, End, Ready};
 use engine::time::Instant;
 use engine::wire::ethernet::{self, Mac};
 use engine::wire::segment::Segment;
@@ -43,7 +43,7 @@ const WARNINGS: [&str; 6] = [
 /// Drives connections to one target through one NIC.
 pub struct Generator<N: Nic> {
     wire: Wire<N>,
-    shard: Shard,
+    shard: Client,
     connections: ConnectionMap,
     neighbor: Neighbor,
     target: Endpoint,
@@ -67,7 +67,7 @@ struct Dropped {
 impl<N: Nic> Generator<N> {
     pub(super) fn new(
         wire: Wire<N>,
-        shard: Shard,
+        shard: Client,
         endpoints: LocalEndpoints,
         neighbor: Neighbor,
         target: Endpoint,

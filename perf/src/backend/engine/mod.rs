@@ -124,7 +124,7 @@ impl Plan {
     ) -> Generator<N> {
         let Plan { config, endpoints, neighbor, target } = self;
         let wire = Wire::new(nic, sharing, !target.addr.is_ipv4());
-        let shard = Shard::new(0, Arc::clone(config), Arc::new(Content::default()));
+        let shard = Shard::new(0, Arc::clone(config), Arc::new(Content::default())).into();
         let name = name.to_owned();
         Generator::new(wire, shard, endpoints.clone(), neighbor.clone(), *target, backoff, name)
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use engine::content::Content;
 use engine::egress::{Egress, Outgoing};
 use engine::settings::{ServiceKind, ServiceSettings, SettingsBuilder, StreamLength};
-use engine::shard::Shard;
+use engine::shard::{Arrival, Input, NO_SLOT, Shard};
 use engine::time::Instant;
 use engine::wire::ethernet::{self, Mac};
 use engine::wire::segment::Segment;
@@ -88,7 +88,10 @@ impl Server {
             }
         }
         let now = Instant::from_micros(5_000_000 + now_ns / 1000);
-        self.shard.step(now, &segments, &mut ToClient(&self.wire));
+        let arrivals =
+            segments.iter().map(|segment| Arrival { packet: segment.packet, slot: NO_SLOT });
+        let arrivals = Vec::from_iter(arrivals);
+        self.shard.apply(now, Input::Segments(&arrivals), &mut ToClient(&self.wire)).unwrap();
     }
 }
 

@@ -6,7 +6,7 @@ use engine::egress::{CountingEgress, Egress, Outgoing};
 use engine::service::ByteStream;
 use engine::service::external::Events;
 use engine::settings::Settings;
-use engine::shard::Shard;
+use engine::shard::{Arrival, Client, Input, NO_SLOT, Shard};
 use engine::time::Instant;
 use engine::wire::Checksums;
 use engine::wire::checksum::finish_tcp;
@@ -15,6 +15,7 @@ use engine::wire::segment::Segment;
 use super::action::{Action, Kind};
 use super::peer::Peer;
 use super::setup;
+use crate::VALID;
 use crate::{forwarding, packets};
 
 /// The number of peers, two per service.
@@ -26,8 +27,8 @@ const END_OF_TIME: Instant = Instant::from_micros(1 << 62);
 
 pub struct World {
     config: Arc<Settings>,
-    shard: Shard,
-    twin: Shard,
+    shard: Client,
+    twin: Client,
     now: Instant,
     peers: Vec<Peer>,
     burst: Option<Vec<Vec<u8>>>,
@@ -78,6 +79,7 @@ impl World {
     }
 
     fn from_shards(config: Arc<Settings>, shard: Shard, twin: Shard) -> World {
+        let (shard, twin) = (Client::from(shard), Client::from(twin));
         World {
             config,
             now: shard.now(),
@@ -181,8 +183,8 @@ impl World {
     fn kick(&mut self, all: bool) {
         loop {
             let (mut sent, mut counted) = (Recorder::default(), CountingEgress::default());
-            self.shard.kick(self.now, &mut sent);
-            self.twin.kick(self.now, &mut counted);
+            self.shard.apply(self.now, Input::Kick, &mut sent).expect(VALID);
+            self.twin.apply(self.now, Input::Kick, &mut counted).expect(VALID);
             self.check_step(sent, counted);
             if !all || self.shard.kicks_next().is_none() {
                 return;
@@ -194,8 +196,8 @@ impl World {
         let error = &self.peer(action).icmp(action);
         assert_eq!(self.shard.accepts_error(error), self.twin.accepts_error(error));
         let (mut sent, mut counted) = (Recorder::default(), CountingEgress::default());
-        self.shard.icmp_error(self.now, error, &mut sent);
-        self.twin.icmp_error(self.now, error, &mut counted);
+        self.shard.apply(self.now, Input::Icmp(error), &mut sent).expect(VALID);
+        self.twin.apply(self.now, Input::Icmp(error), &mut counted).expect(VALID);
         self.check_step(sent, counted);
     }
 
@@ -247,7 +249,7 @@ impl World {
         if !self.validates && restored.as_ref().is_err_and(crate::snapshot::is_counter_overflow) {
             return;
         }
-        self.twin = restored.expect("a fresh snapshot should be restorable");
+        self.twin = restored.expect("a fresh snapshot should be restorable").into();
         assert_eq!(self.shard.full_digest(), self.twin.full_digest());
     }
 }
@@ -255,13 +257,17 @@ impl World {
 impl Program {
     fn step<E: Egress>(
         self,
-        shard: &mut Shard,
+        shard: &mut Client,
         now: Instant,
         segments: &[Segment<'_>],
         egress: &mut E,
     ) {
         if self.behavior.is_multiple_of(2) {
-            return shard.step(now, segments, egress);
+            let arrivals =
+                segments.iter().map(|segment| Arrival { packet: segment.packet, slot: NO_SLOT });
+            return shard
+                .apply(now, Input::Segments(&Vec::from_iter(arrivals)), egress)
+                .expect(VALID);
         }
         shard.take_in(now, segments, egress);
         while let Some(ready) = shard.next_ready() {

@@ -8,7 +8,7 @@ use engine::egress::{Egress, Outgoing};
 use engine::service::ByteStream;
 use engine::service::external::Events;
 use engine::settings::{Ecn, ServiceKind, ServiceSettings, SettingsBuilder};
-use engine::shard::{ConnectionId, End, Shard, Stream};
+use engine::shard::{Client, ConnectionId, End, Shard, Stream};
 use engine::tcp::State;
 use engine::time::Instant;
 use engine::wire::ethernet::{self, Mac};
@@ -34,7 +34,7 @@ const BURST: usize = 32;
 /// A client host that runs our engine.
 pub struct EngineHost {
     settings: Settings,
-    shard: Shard,
+    shard: Client,
     received: Vec<Vec<u8>>,
     wire: Wire,
     requested_ns: Option<u64>,
@@ -74,7 +74,8 @@ impl EngineHost {
             0,
             config.build().expect("the settings should be valid"),
             Arc::new(Content::default()),
-        );
+        )
+        .into();
         let wire =
             Wire { address: settings.address, hop: None, waiting: Vec::new(), sent: Vec::new() };
         EngineHost {

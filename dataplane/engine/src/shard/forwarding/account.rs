@@ -4,7 +4,7 @@
 
 use super::super::Shard;
 use crate::addr::Flow;
-use crate::forwarded::{Account, ForwardReport, Forwarded};
+use crate::forwarded::ForwardReport;
 use crate::time::Instant;
 
 /// Details of a forwarded connection, for connection listings.
@@ -27,36 +27,6 @@ pub struct ForwardedInfo {
 }
 
 impl Shard {
-    /// Applies traffic reports. Replicated like a step, but sends no packets.
-    pub fn apply_forward_reports(
-        &mut self,
-        now: Instant,
-        reports: impl Iterator<Item = (u32, ForwardReport)>,
-    ) {
-        self.now = self.now.max(now);
-        for (id, report) in reports {
-            let ForwardReport { bytes_in, bytes_out, acked, why: reason } = report;
-            let acks = u64::from(acked[0].0) << 32 | u64::from(acked[1].0);
-            self.shared.digest.fold_all(&[id.into(), bytes_in, bytes_out, acks, reason as u64]);
-            let Some(&Forwarded { pool, index, .. }) = self.forwarded(id) else { continue };
-            let Account { sum, active_at, .. } = self.forwarding.account_mut(id);
-            if bytes_in > 0 || bytes_out > 0 {
-                *active_at = self.now;
-            }
-            *sum = ForwardReport {
-                bytes_in: sum.bytes_in.saturating_add(bytes_in),
-                bytes_out: sum.bytes_out.saturating_add(bytes_out),
-                acked,
-                why: sum.why.or(reason),
-            };
-            let pool = self.pools.get_mut(usize::from(pool));
-            if let Some(backend) = pool.and_then(|pool| pool.backend(index)) {
-                backend.bytes_to = backend.bytes_to.saturating_add(bytes_in);
-                backend.bytes_from = backend.bytes_from.saturating_add(bytes_out);
-            }
-        }
-    }
-
     /// Returns the sum of all traffic reports for a connection.
     #[must_use]
     pub fn forwarded_total(&self, id: u32) -> ForwardReport {

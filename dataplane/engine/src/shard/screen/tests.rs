@@ -13,7 +13,7 @@ use crate::guard::{Guard, Verdict};
 use crate::seq::SeqNumber;
 use crate::settings::{ServiceKind, ServiceSettings, Settings, SettingsBuilder, StreamLength};
 use crate::tcp::{ChallengeLimit, State};
-use crate::wire::fixtures::{Packets, packet, verified};
+use crate::wire::fixtures::{packet, step, verified};
 use crate::wire::segment::SegmentHeader;
 use crate::wire::tcp::{Flags, Options, Timestamps};
 
@@ -94,8 +94,8 @@ impl Fixture {
         let peer_segment =
             PeerSegment { port, flags, seq: SeqNumber(seq), ack, timestamp, payload };
         let bytes = peer_segment.to_bytes();
-        let segment = verified(&bytes);
-        self.shard.step(self.now(), &[segment], &mut Packets::default());
+        let now = self.now();
+        step(&mut self.shard, now, &[verified(&bytes)]);
     }
 
     /// Creates a connection in the state selected by `number`. Covers each state a peer can cause, and data in flight.
@@ -204,9 +204,8 @@ proptest! {
             return Ok(());
         }
         let (mut stepped, mut idle) = (fixture.copy(), fixture.copy());
-        let (mut output, mut idle_output) = (Packets::default(), Packets::default());
-        stepped.step(fixture.now(), &segments, &mut output);
-        idle.step(fixture.now(), &[], &mut idle_output);
+        let output = step(&mut stepped, fixture.now(), &segments);
+        let idle_output = step(&mut idle, fixture.now(), &[]);
         // The guard sends the RST for a stray segment itself, instead of the step.
         let responses = usize::from(verdict == Verdict::Reset);
         prop_assert_eq!(output.0.len(), idle_output.0.len() + responses);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use engine::addr::{Addr, Endpoint};
 use engine::settings::{Balance, PoolMode, SettingsBuilder, StandbySettings};
-use engine::shard::{BackendChange, BackendUpdate, ForwardChange};
+use engine::shard::{BackendChange, BackendUpdate, ForwardChange, Input};
 use engine::time::Instant;
 
 use super::rig::Rig;
@@ -32,7 +32,7 @@ fn report_for_all(rig: &mut Rig, change: ForwardChange) {
     rig.apply(|shard, now, _| {
         let changes: Vec<_> =
             shard.forwarded_connections(0).map(|info| (info.id, change)).collect();
-        shard.apply_forward_changes(now, changes.into_iter());
+        shard.apply(now, Input::ForwardChanges(&changes), &mut Recorder::default()).unwrap();
     });
 }
 
@@ -54,7 +54,7 @@ fn disable_removed(rig: &mut Rig, name: &str) {
         if let Some((pool, backend)) = found.map(|(removed, _)| removed.indices) {
             let command =
                 BackendUpdate { pool, backend, change: BackendChange::Weight(0), ends: true };
-            shard.update_backend(now, &command, out);
+            shard.apply(now, Input::Command(&command), out).unwrap();
         }
     });
 }
@@ -65,7 +65,8 @@ fn end_aborted(rig: &mut Rig) {
         let (entries, _) = shard.forwarded_entries();
         let is_aborted = |id: &u32| shard.forwarded_view(*id).is_some_and(|view| view.is_aborted());
         let aborted: Vec<u32> = (0..entries as u32).filter(is_aborted).collect();
-        shard.apply_forward_changes(now, aborted.into_iter().map(|id| (id, ForwardChange::Ended)));
+        let ended = Vec::from_iter(aborted.into_iter().map(|id| (id, ForwardChange::Ended)));
+        shard.apply(now, Input::ForwardChanges(&ended), &mut Recorder::default()).unwrap();
     });
 }
 
@@ -206,7 +207,7 @@ fn recovery_resets_a_removed_backup() {
         remove_first(&mut rig);
 
         let command = BackendUpdate { pool: 0, backend: 0, change: BackendChange::Up, ends: true };
-        rig.apply(|shard, now, out| shard.update_backend(now, &command, out));
+        rig.apply(|shard, now, out| shard.apply(now, Input::Command(&command), out).unwrap());
         assert_eq!(removed(&mut rig), "back/a=0 back/b=2");
     }
 }

@@ -10,13 +10,14 @@ use engine::hash::{flow_hash, shard_of};
 use engine::ledger::Ledger;
 use engine::service::ByteStream;
 use engine::settings::SettingsBuilder;
-use engine::shard::{BackendChange, BackendUpdate, ConnectionId, Shard};
+use engine::shard::{BackendChange, BackendUpdate, Client, ConnectionId, Input, Shard};
 use engine::tcp::State;
 use engine::time::Instant;
 
 use crate::relay::net::{BACK, FRONT, backend_addr};
 use crate::support::{
-    CLIENT, Recorder, SERVER, app_config, content, parse, reload, restore, saved, shard,
+    CLIENT, Recorder, SERVER, Step, app_config, client_shard, content, parse, reload, restore,
+    saved,
 };
 
 pub const SHARDS: u16 = 4;
@@ -38,7 +39,7 @@ pub struct Rig {
     /// The primary and the backup of each shard.
     shards: Vec<[Shard; 2]>,
     guards: Vec<Guard>,
-    endpoints: Shard,
+    endpoints: Client,
     to_endpoints: Vec<Vec<u8>>,
     clients: u16,
     now: Instant,
@@ -102,12 +103,14 @@ impl Rig {
         self.now = self.now.plus_us(duration_us);
         self.apply(|shard, now, _| {
             let expired: Vec<_> = shard.expired_clients(now).collect();
-            shard.expire_clients(now, &expired);
+            shard.apply(now, Input::ExpireClients(&expired), &mut Recorder::default()).unwrap();
         });
 
         for index in 0..SHARDS.into() {
             if let Some(update) = self.shards[index][0].membership().next_overtaker() {
-                self.input(index, |shard, now, out| shard.update_pool(now, &update, out));
+                self.input(index, |shard, now, out| {
+                    shard.apply(now, Input::PoolUpdate(update), out).unwrap()
+                });
                 self.settle();
             }
         }
@@ -116,9 +119,9 @@ impl Rig {
     pub fn input(&mut self, index: usize, input: impl Fn(&mut Shard, Instant, &mut Recorder)) {
         let ([primary, backup], mut out) = (&mut self.shards[index], Recorder::default());
         input(primary, self.now, &mut out);
-        primary
-            .membership()
-            .take_decisions(|decisions| backup.membership().follow_decisions(decisions));
+        primary.membership().take_decisions(|decisions| {
+            backup.apply(self.now, Input::Decisions(decisions), &mut Recorder::default()).unwrap();
+        });
         input(backup, self.now, &mut Recorder::default());
         assert_eq!((primary.digest(), primary.check()), (backup.digest(), Ok(())));
         self.to_endpoints.extend(out.packets);
@@ -139,7 +142,9 @@ impl Rig {
     pub fn change(&mut self, backend: u16, change: BackendChange) {
         let command = BackendUpdate { pool: 0, backend, change, ends: false };
         for index in (0..SHARDS.into()).rev() {
-            self.input(index, |shard, now, out| shard.update_backend(now, &command, out));
+            self.input(index, |shard, now, out| {
+                shard.apply(now, Input::Command(&command), out).unwrap()
+            });
             self.settle();
         }
     }
@@ -247,12 +252,16 @@ impl Rig {
             while let Some(update) =
                 self.shards[index][0].membership().next_pool_update(|_, _| true)
             {
-                self.input(index, |shard, now, out| shard.update_pool(now, &update, out));
+                self.input(index, |shard, now, out| {
+                    shard.apply(now, Input::PoolUpdate(update), out).unwrap()
+                });
                 busy = true;
             }
             for pool in Vec::from_iter(self.shards[index][0].unrecorded_pools()) {
                 if !self.withholds_record {
-                    self.input(index, |shard, now, out| shard.confirm_record(now, pool, out));
+                    self.input(index, |shard, now, out| {
+                        shard.apply(now, Input::ConfirmRecord(pool), out).unwrap()
+                    });
                     busy = true;
                 }
             }
@@ -286,6 +295,6 @@ impl Rig {
     }
 }
 
-fn endpoints() -> Shard {
-    shard(app_config(BACK).with(|config| config.max_connections = 1024))
+fn endpoints() -> Client {
+    client_shard(app_config(BACK).with(|config| config.max_connections = 1024))
 }

@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 
 use engine::addr::Addr;
 use engine::settings::{Balance, PoolMode, SettingsBuilder};
-use engine::shard::{BackendChange, BackendUpdate, ForwardChange, Shard};
+use engine::shard::{BackendChange, BackendUpdate, ForwardChange, Input, Shard};
 
 use super::rig::SHARDS;
 use super::{Rig, limit_backends, rig};
+use crate::support::Step;
 
 const STICKY_US: u64 = 10_000_000;
 
@@ -118,7 +119,7 @@ fn backend_gets_no_client_until_all_shards_know_of_its_recovery() {
 
     let up = BackendUpdate { pool: 0, backend: 0, change: BackendChange::Up, ends: false };
     for index in 0..2 {
-        rig.input(index, |shard, now, out| shard.update_backend(now, &up, out));
+        rig.input(index, |shard, now, out| shard.apply(now, Input::Command(&up), out).unwrap());
     }
     let first = round(&mut rig);
     assert!(!first.contains(&0));
@@ -194,7 +195,7 @@ fn disabled_backend_loses_a_client_whose_other_shards_are_still_connected() {
     let is_busy = |shard: &Shard| shard.sticky_clients(0).flatten().count() > 0;
     let busy = rig.primaries().position(|shard| is_busy(shard)).unwrap();
     for index in (0..SHARDS.into()).filter(|index| *index != busy) {
-        rig.input(index, |shard, now, out| shard.update_backend(now, &order, out));
+        rig.input(index, |shard, now, out| shard.apply(now, Input::Command(&order), out).unwrap());
     }
 
     assert!((0..9).any(|_| next_backend(&mut rig) != first));
@@ -213,7 +214,9 @@ fn failed_try_moves_a_client_only_if_another_backend_accepts_it() {
         let mut rig = sticky_rig(|config| config.pools[0].mode = PoolMode::Forward);
         let first = next_backend(&mut rig);
         for &change in changes {
-            rig.apply(|shard, now, _| shard.apply_forward_changes(now, [(0, change)].into_iter()));
+            rig.apply(|shard, now, out| {
+                shard.apply(now, Input::ForwardChanges(&[(0, change)]), out).unwrap()
+            });
         }
 
         rig.fail_over();
@@ -247,7 +250,7 @@ fn cleared_client_is_balanced_again_and_keeps_its_connections() {
     rig.connect(5);
 
     let client = (0, rig.client(0).addr);
-    rig.apply(|shard, now, _| shard.clear_clients(now, &[client]));
+    rig.apply(|shard, now, out| shard.apply(now, Input::ClearClients(&[client]), out).unwrap());
     rig.switch_over();
     let second = next_backend(&mut rig);
     assert_ne!(second, first);
@@ -270,8 +273,10 @@ fn full_table_admits_every_client_and_evicts_unfinished_handshakes_first() {
             rig.connect(20);
             assert_eq!(rig.sources().len(), 20);
             for &change in changes {
-                let all = || (0..CONNECTIONS).map(|id| (id, change));
-                rig.apply(|shard, now, _| shard.apply_forward_changes(now, all()));
+                let all = Vec::from_iter((0..CONNECTIONS).map(|id| (id, change)));
+                rig.apply(|shard, now, out| {
+                    shard.apply(now, Input::ForwardChanges(&all), out).unwrap()
+                });
             }
             rig.restart_endpoints();
         }

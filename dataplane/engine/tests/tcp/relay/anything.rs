@@ -49,7 +49,7 @@ proptest! {
         }
         let mut net = Net::new(config, bad_link(), seed);
         if refuses {
-            net.backends[0].shard = shard(crate::support::config());
+            net.backends[0].shard = shard(crate::support::config()).into();
         }
         net.backends[1].reachable = !silent;
         for (exchange, pause_us) in &exchanges {

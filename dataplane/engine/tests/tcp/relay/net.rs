@@ -9,15 +9,15 @@ use engine::guard::{Guard, MAX_ANSWER_LEN, Verdict};
 use engine::pool::PoolCounts;
 use engine::service::ByteStream;
 use engine::settings::{Keepalive, PoolSettings, ServiceKind, ServiceSettings, SettingsBuilder};
-use engine::shard::{BackendChange, BackendUpdate, ConnectionId, End, Ready, Shard};
+use engine::shard::{BackendChange, BackendUpdate, Client, ConnectionId, End, Input, Ready, Shard};
 use engine::time::Instant;
 use engine::wire::Checksums;
 use engine::wire::segment::Segment;
 
 use crate::support::link::{Link, Quality};
 use crate::support::{
-    CLIENT, Recorder, SERVER, app_config, config, parse, parse_all, pattern, reload, restore,
-    saved, shard,
+    CLIENT, Recorder, SERVER, Step, app_config, client_shard, config, parse, parse_all, pattern,
+    reload, restore, saved, shard,
 };
 
 /// The port on which the relay listens.
@@ -73,7 +73,7 @@ pub struct Side {
 
 pub struct Backend {
     pub addr: Ipv4Addr,
-    pub shard: Shard,
+    pub shard: Client,
     /// Whether packets reach this backend.
     pub reachable: bool,
     pub sides: Vec<Side>,
@@ -82,7 +82,7 @@ pub struct Backend {
 pub struct Net {
     pub now_us: u64,
     pub exchanges: Vec<Exchange>,
-    pub client: Shard,
+    pub client: Client,
     pub clients: Vec<Side>,
     pub relay: Shard,
     pub backup: Shard,
@@ -156,14 +156,14 @@ impl Net {
         let backends = relay_config.pools[0].backends.len() as u8;
         let backend = |index: u8| Backend {
             addr: backend_addr(index),
-            shard: shard(endpoint_config(BACK, 100 + index)),
+            shard: client_shard(endpoint_config(BACK, 100 + index)),
             reachable: true,
             sides: Vec::new(),
         };
         Net {
             now_us: 1_000_000,
             exchanges: Vec::new(),
-            client: shard(endpoint_config(1, 1)),
+            client: client_shard(endpoint_config(1, 1)),
             clients: Vec::new(),
             relay: shard(relay_config.clone()),
             backup: without_prediction(shard(relay_config.clone())),
@@ -190,7 +190,7 @@ impl Net {
     /// Gives the applications other buffer sizes. No exchange may have begun.
     pub fn set_application_buffers(&mut self, client_bytes: u32, backend_bytes: u32) {
         let application = |port, key, bytes| {
-            shard(endpoint_config(port, key).with(|config| {
+            client_shard(endpoint_config(port, key).with(|config| {
                 config.pool_blocks = 1 << 17;
                 config.tx_segments = 1 << 16;
                 config.services[0].send_buffer_bytes = bytes;
@@ -367,8 +367,10 @@ impl Net {
     pub fn change(&mut self, backend: u16, change: BackendChange, reset_connections: bool) {
         let command = BackendUpdate { pool: 0, backend, change, ends: reset_connections };
         let mut out = Recorder::default();
-        self.relay.update_backend(self.now(), &command, &mut out);
-        self.backup.update_backend(self.now(), &command, &mut CountingEgress::default());
+        self.relay.apply(self.now(), Input::Command(&command), &mut out).unwrap();
+        self.backup
+            .apply(self.now(), Input::Command(&command), &mut CountingEgress::default())
+            .unwrap();
         self.transmit(out);
     }
 
@@ -540,7 +542,7 @@ impl Net {
 }
 
 /// Triggers an event on a connection, so that its application processes it.
-fn wake(shard: &mut Shard, side: &Side) {
+fn wake(shard: &mut Client, side: &Side) {
     if let Some(mut stream) = shard.stream(side.id.expect("the connection must be open")) {
         stream.set_timer(0);
     }
@@ -548,7 +550,7 @@ fn wake(shard: &mut Shard, side: &Side) {
 
 /// Runs the application logic for an event on a connection.
 fn handle_event(
-    shard: &mut Shard,
+    shard: &mut Client,
     side: &mut Side,
     ready: Ready,
     exchanges: &[Exchange],

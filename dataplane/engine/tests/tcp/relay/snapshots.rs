@@ -21,7 +21,7 @@ fn busy(seed: u64) -> Net {
     config.pools[0].connect_timeout_us = 200_000;
     let mut net = Net::new(config, bad_link(), seed);
     net.backends[0].reachable = false;
-    net.backends[1].shard = shard(crate::support::config());
+    net.backends[1].shard = shard(crate::support::config()).into();
     for up in 0..5 {
         net.begin(Exchange::new(up * MB / 4, MB / 4));
         net.begin(Exchange { backend_aborts_after: Some(up * 40_000), ..Exchange::new(MB / 4, 0) });

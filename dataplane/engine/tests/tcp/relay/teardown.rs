@@ -170,7 +170,7 @@ fn data_of_aborted_client_reaches_slow_backend() {
 fn restarting_backend_is_retried() {
     for (down_us, is_served) in [(1_000_000, true), (4_000_000, true), (7_000_000, false)] {
         let mut net = net(1);
-        let shard = crate::support::shard(crate::support::config());
+        let shard = crate::support::client_shard(crate::support::config());
         let listening = std::mem::replace(&mut net.backends[0].shard, shard);
         net.begin(Exchange::new(1000, 1000));
         net.run(down_us);
@@ -187,7 +187,7 @@ fn restarting_backend_is_retried() {
 fn refusing_backend_is_skipped() {
     let mut net = net(3);
     // This backend has no listener on the port.
-    net.backends[0].shard = crate::support::shard(crate::support::config());
+    net.backends[0].shard = crate::support::client_shard(crate::support::config());
     net.begin_many(6, Exchange::new(1000, 1000));
     finish(&mut net, 1_000_000);
     let counts = net.counts();
@@ -222,7 +222,7 @@ fn client_is_reset_when_all_backends_refuse() {
     for backends in [1, 2, 5] {
         let mut net = net(backends);
         for backend in &mut net.backends {
-            backend.shard = crate::support::shard(crate::support::config());
+            backend.shard = crate::support::client_shard(crate::support::config());
         }
         net.begin(Exchange::new(1000, 1000));
         assert!(net.run_until(5_000_000, |net| net.clients[0].end.is_some()));

@@ -9,7 +9,7 @@ use engine::egress::{Egress, Outgoing};
 use engine::guard::{Guard, MAX_ANSWER_LEN, Verdict};
 use engine::service::ByteStream;
 use engine::service::external::Events;
-use engine::shard::{ConnectError, ConnectionId, ConnectionInfo, End, Ready, Shard};
+use engine::shard::{Client, ConnectError, ConnectionId, ConnectionInfo, End, Ready, Shard};
 use engine::time::Instant;
 use engine::wire::checksum::finish_tcp;
 use engine::wire::icmp_error::IcmpError;
@@ -114,7 +114,7 @@ impl Egress for Recorder {
 struct World {
     setup: Setup,
     mode: Mode,
-    shard: Shard,
+    shard: Client,
     /// The guard that screens segments as on a primary, if the script enables it.
     guard: Option<Guard>,
     now_us: u64,
@@ -128,7 +128,7 @@ struct World {
 impl World {
     fn new(setup: Setup, mode: Mode) -> World {
         World {
-            shard: Shard::new(0, Arc::clone(&setup.config), Arc::default()),
+            shard: Shard::new(0, Arc::clone(&setup.config), Arc::default()).into(),
             guard: setup.guarded.then(|| Guard::new(&setup.config, MAX_SEGMENTS_PER_STEP)),
             setup,
             mode,
@@ -304,7 +304,7 @@ impl World {
     fn step<T>(
         &mut self,
         segments: &[Received<'_>],
-        act: impl FnOnce(&mut Shard) -> Result<T, String>,
+        act: impl FnOnce(&mut Client) -> Result<T, String>,
     ) -> Result<T, String> {
         let mut out = Recorder::default();
         self.shard.take_in(Instant::from_micros(self.now_us), segments, &mut out);
@@ -359,7 +359,7 @@ impl World {
         if shard.full_digest() != self.shard.full_digest() {
             return Err("the restored shard's digest differs from the original's".to_owned());
         }
-        self.shard = shard;
+        self.shard = shard.into();
         Ok(())
     }
 

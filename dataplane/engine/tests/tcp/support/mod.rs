@@ -17,7 +17,9 @@ use engine::settings::{
     PoolMode, Replay, ReplaySettings, ServiceKind, ServiceSettings, SettingsBuilder, StreamLength,
     TcpConfig,
 };
-use engine::shard::{Restoring, Saving, Shard};
+use engine::shard::{
+    Arrival, Client, Input, InputError, NO_SLOT, NewSettings, Restoring, Saving, Shard,
+};
 use engine::snapshot::SnapshotError;
 use engine::time::Instant;
 use engine::wire::Checksums;
@@ -113,6 +115,23 @@ pub fn shard(config: SettingsBuilder) -> Shard {
     Shard::new(0, config.build().unwrap(), content())
 }
 
+pub fn client_shard(config: SettingsBuilder) -> Client {
+    shard(config).into()
+}
+
+/// Applies the packets of parsed segments, which must be valid.
+pub trait Step {
+    fn step(&mut self, now: Instant, segments: &[Segment<'_>], out: &mut impl Egress);
+}
+
+impl Step for Shard {
+    fn step(&mut self, now: Instant, segments: &[Segment<'_>], out: &mut impl Egress) {
+        let arrivals =
+            segments.iter().map(|segment| Arrival { packet: segment.packet, slot: NO_SLOT });
+        self.apply(now, Input::Segments(&Vec::from_iter(arrivals)), out).unwrap();
+    }
+}
+
 pub fn saved(shard: &Shard) -> Vec<u8> {
     let mut bytes = Vec::new();
     shard.save(&mut bytes);
@@ -144,10 +163,19 @@ pub fn copy_of(shard: &Shard, config: &SettingsBuilder) -> Shard {
 }
 
 pub fn reload(shard: &mut Shard, now: Instant, config: &SettingsBuilder, out: &mut impl Egress) {
-    let config = config.clone().build().unwrap();
-    shard
-        .apply_settings(now, &config, &content(), &|_, _| false, out)
-        .expect("the reload must succeed");
+    try_reload(shard, now, config, &content(), out).expect("the reload must succeed");
+}
+
+pub fn try_reload(
+    shard: &mut Shard,
+    now: Instant,
+    config: &SettingsBuilder,
+    content: &Arc<Content>,
+    out: &mut impl Egress,
+) -> Result<(), InputError> {
+    let config = &config.clone().build().unwrap();
+    let settings = NewSettings { number: 1, config, content, unchecked: &[] };
+    shard.apply(now, Input::Settings(settings), out)
 }
 
 /// Returns content with a single file, `/file.bin`.
@@ -175,9 +203,9 @@ pub fn pattern(i: u64) -> u8 {
 
 /// Runs the kick after a takeover to completion.
 pub fn kick(shard: &mut Shard, now: Instant, out: &mut Recorder) {
-    shard.kick(now, out);
+    shard.apply(now, Input::Kick, out).unwrap();
     while shard.kicks_next().is_some() {
-        shard.kick(now, out);
+        shard.apply(now, Input::Kick, out).unwrap();
     }
 }
 

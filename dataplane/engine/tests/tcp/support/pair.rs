@@ -3,16 +3,16 @@
 use engine::addr::{Addr, Endpoint};
 use engine::egress::CountingEgress;
 use engine::settings::SettingsBuilder;
-use engine::shard::{ConnectionInfo, Shard};
+use engine::shard::{Client, ConnectionInfo, Shard};
 use engine::tcp::State;
 use engine::time::Instant;
 
 use super::link::{Link, Quality};
-use super::{CLIENT, CLIENT_V6, Recorder, SERVER, SERVER_V6, parse_all, shard};
+use super::{CLIENT, CLIENT_V6, Recorder, SERVER, SERVER_V6, Step, client_shard, parse_all, shard};
 
 pub struct Pair {
     pub now_us: u64,
-    pub client: Shard,
+    pub client: Client,
     pub server: Shard,
     pub link: Link,
     /// The time and input packets of every server step, as a replica would receive them.
@@ -40,7 +40,7 @@ impl Pair {
         let client = client.with(|it| it.isn_key = *b"the client's key");
         Pair {
             now_us: 1_000_000,
-            client: shard(client),
+            client: client_shard(client),
             server: shard(server),
             link: Link::new(quality, seed),
             log: Vec::new(),

@@ -4,14 +4,15 @@
 use engine::addr::{Endpoint, Flow};
 use engine::seq::SeqNumber;
 use engine::settings::SettingsBuilder;
-use engine::shard::{ConnectionInfo, Shard};
+use engine::shard::{Client, ConnectionInfo};
 use engine::tcp::State;
 use engine::time::Instant;
 use engine::wire::segment::SegmentHeader;
 use engine::wire::tcp::{Flags, Options, Timestamps};
 
 use super::{
-    CLIENT_V6, Recorder, SERVER_V6, build_packet, client, parse, parse_all, server, shard,
+    CLIENT_V6, Recorder, SERVER_V6, Step, build_packet, client, client_shard, parse, parse_all,
+    server,
 };
 
 /// A segment sent by the shard, with relative sequence and acknowledgment numbers.
@@ -38,7 +39,7 @@ impl Reply {
 }
 
 pub struct Peer {
-    pub shard: Shard,
+    pub shard: Client,
     pub now_us: u64,
     pub local: Endpoint,
     pub remote: Endpoint,
@@ -63,7 +64,7 @@ pub const RST_ACK: Flags = Flags(Flags::RST.0 | Flags::ACK.0);
 impl Peer {
     pub fn new(config: SettingsBuilder, port: u16) -> Peer {
         Peer {
-            shard: shard(config),
+            shard: client_shard(config),
             now_us: 1_000_000,
             local: client(50_000),
             remote: server(port),

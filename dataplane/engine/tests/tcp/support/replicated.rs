@@ -1,17 +1,17 @@
 //! A shard with a backup, connected by a link to one further shard that plays all clients and backends.
 
 use engine::settings::SettingsBuilder;
-use engine::shard::Shard;
+use engine::shard::{Client, Shard};
 use engine::time::Instant;
 
 use super::link::{Link, Quality};
-use super::{Recorder, copy_of, parse_all, reload, shard};
+use super::{Recorder, Step, client_shard, copy_of, parse_all, reload, shard};
 
 pub struct Replicated {
     pub config: SettingsBuilder,
     /// The primary, and a backup that is restored from a snapshot every few steps.
     pub shards: [Shard; 2],
-    pub endpoints: Shard,
+    pub endpoints: Client,
     pub link: Link,
     pub now: Instant,
     /// The most work that the primary has done in one step.
@@ -25,7 +25,7 @@ impl Replicated {
         Replicated {
             shards: [shard(config.clone()), shard(config.clone())],
             config,
-            endpoints: shard(endpoints),
+            endpoints: client_shard(endpoints),
             link: Link::new(Quality::perfect(1_000), 1),
             now: Instant::ZERO,
             max_work: 0,
@@ -82,7 +82,7 @@ impl Replicated {
 
     /// Advances the time to the next event, but not beyond `until`.
     pub fn advance(&mut self, until: Instant) {
-        let timers = [&self.endpoints, &self.shards[0]].map(Shard::next_deadline);
+        let timers = [&*self.endpoints, &self.shards[0]].map(Shard::next_deadline);
         let arrival = self.link.next_arrival_us().map(Instant::from_micros);
         let next = timers.into_iter().flatten().chain(arrival).fold(until, Instant::min);
         self.now = next.max(self.now.plus_us(1));

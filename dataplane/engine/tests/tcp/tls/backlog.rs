@@ -1,6 +1,7 @@
 //! Tests of records and handshake steps that have to wait, with a scripted client.
 
 use engine::settings::{SettingsBuilder, TlsSettings};
+use engine::shard::Input;
 use engine::tls::{Details, HandshakeRequest};
 use engine::wire::tcp::Options;
 
@@ -26,7 +27,8 @@ fn begin(config: &SettingsBuilder, hello: &[u8]) -> (Peer, HandshakeRequest) {
 fn establish(config: &SettingsBuilder) -> Peer {
     let (mut peer, request) = begin(config, HELLO);
     let result = request.result(HELLO.len(), Vec::new(), rig::established(Details::default()));
-    peer.shard.apply_handshake(peer.shard.now(), &result, &mut Recorder::default());
+    let now = peer.shard.now();
+    peer.shard.apply(now, Input::Handshake(&result), &mut Recorder::default()).unwrap();
     peer
 }
 

@@ -8,7 +8,7 @@ mod rig;
 use std::collections::BTreeMap;
 
 use engine::settings::{ProxyHeader, Route, ServiceKind, ServiceSettings, TlsSettings};
-use engine::shard::{ConnectionId, End, Misfit, Shard};
+use engine::shard::{ConnectionId, End, Input, Misfit, Shard};
 use engine::tls::{Secret, TlsFailure};
 
 use crate::relay::net::{FRONT, relay_config};
@@ -344,7 +344,9 @@ fn stalled_records_are_dropped_when_they_block_other_connections() {
 fn shard_keeps_the_two_latest_ticket_keys() {
     let mut rig = rig();
     for byte in 1..=3 {
-        rig.net.input(|shard, now, _| shard.add_ticket_key(now, &Secret::new([byte; 32])));
+        rig.net.input(|shard, now, out| {
+            shard.apply(now, Input::TicketKey(&Secret::new([byte; 32])), out).unwrap()
+        });
     }
     let keys: Vec<_> = rig.shard().ticket_keys().iter().map(|key| key.secret[0]).collect();
     assert_eq!(keys, [3, 2]);

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use engine::addr::Endpoint;
 use engine::service::ByteStream;
 use engine::settings::{SettingsBuilder, TlsSettings};
-use engine::shard::{ConnectionId, End, Shard};
+use engine::shard::{ConnectionId, End, Input, Shard};
 use engine::tls::{Cipher, Details, Outcome, Secret, TlsFailure, TrafficKeys};
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
 
@@ -176,7 +176,8 @@ impl Rig {
         let result = request.result(request.processed + len, output.to_vec(), outcome);
         // A repeated result is outdated, and must have no effect.
         (0..2).for_each(|_| {
-            self.net.input(|shard, now, out| shard.apply_handshake(now, &result, out))
+            self.net
+                .input(|shard, now, out| shard.apply(now, Input::Handshake(&result), out).unwrap())
         });
         true
     }

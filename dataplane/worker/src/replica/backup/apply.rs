@@ -4,7 +4,7 @@ use arrayvec::ArrayVec;
 use contract::{BatchNumber, Mismatch};
 use engine::addr::Addr;
 use engine::egress::CountingEgress;
-use engine::shard::{Arrival, NO_SLOT, Place, Shard};
+use engine::shard::{Arrival, Input, InputError, Place, Shard};
 use engine::wire;
 use engine::wire::plain::Plain;
 use replication::{ReceivedLog, Record, RecordKind, Tail};
@@ -13,7 +13,7 @@ use crate::counters::Counters;
 use crate::events::RefusedRecord;
 use crate::nic::Frame;
 
-use crate::replica::input::{Body, Input, MAX_SEGMENTS, Packets};
+use crate::replica::encoding::{Arrivals, Body, MAX_SEGMENTS};
 use crate::replica::log::channel::{Channel, Exchange, exchange_at};
 use crate::replica::shards::Shards;
 
@@ -122,22 +122,21 @@ fn apply_input<F: Frame>(
     }
     let work = slot.shard.work_done();
     slot.clock_offset.update(shards.applied_us, now);
-    let (mut packets, mut egress) = (Packets::new(), CountingEgress::default());
+    let (mut packets, mut egress) = (Arrivals::new(), CountingEgress::default());
     if record.kind == RecordKind::Input {
         body.packets(&mut packets)?;
         prefetch::<F>(&slot.shard, &packets);
-        let segments = packets.iter().map(|packet| Arrival { packet, slot: NO_SLOT });
-        Input::Segments(segments).step(now, &mut slot.shard, &mut egress)?;
+        slot.shard.apply(now, Input::Segments(&packets), &mut egress)?;
         counters.segments_applied += packets.len() as u64;
-        packets.iter().for_each(|packet| shards.logged_packets.insert(packet));
+        packets.iter().for_each(|arrival| shards.logged_packets.insert(arrival.packet));
     } else {
         body.input(record.kind, &shards.known, |input| {
-            input.clone().step(now, &mut slot.shard, &mut egress)?;
+            slot.shard.apply(now, input, &mut egress)?;
             slot.update_mirror(&input);
-            if let Input::Settings(settings, _) = input {
-                slot.apply_settings(now, settings);
+            if let Input::Settings(new) = input {
+                slot.apply_settings(now, new.number, new.config);
             }
-            Ok(())
+            Ok::<_, InputError>(())
         })??;
         if record.kind == RecordKind::Settings {
             shards.drop_old_settings();
@@ -145,13 +144,13 @@ fn apply_input<F: Frame>(
     }
     shards.budget.charge(shards.slots[index].shard.work_done() - work);
     shards.record_log_time(now);
-    Ok(packets.last().and_then(|packet| wire::source(packet)))
+    Ok(packets.last().and_then(|arrival| wire::source(arrival.packet)))
 }
 
 /// Prefetches the connections of a step if the shard's table is too large for the cache.
-fn prefetch<F: Frame>(shard: &Shard, packets: &Packets<'_>) {
+fn prefetch<F: Frame>(shard: &Shard, packets: &[Arrival<'_>]) {
     if shard.is_large() {
-        let segments = packets.iter().filter_map(|packet| Plain::read(packet));
+        let segments = packets.iter().filter_map(|arrival| Plain::read(arrival.packet));
         let locations: ArrayVec<Place, MAX_SEGMENTS> =
             segments.map(|segment| shard.seek(&segment, F::prefetch)).collect();
         Shard::fetch_all(locations.iter().map(|location| (shard, *location)), F::prefetch);

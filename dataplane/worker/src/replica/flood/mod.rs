@@ -16,7 +16,7 @@ use engine::wire::ethernet;
 use engine::wire::segment::Segment;
 
 use self::buffer::{LONG_GAP_US, Reinjection, SLACK_US};
-use super::input::MAX_SEGMENTS;
+use super::encoding::MAX_SEGMENTS;
 use super::{Replica, State};
 use crate::events::Event;
 use crate::io::Io;

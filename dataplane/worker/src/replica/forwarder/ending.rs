@@ -3,12 +3,12 @@
 //! Their packets stop at once. The shard keeps them as *aborted* until the tracker has reset their
 //! endpoints, which can take seconds, so a new primary finishes the work after a failover.
 
-use engine::shard::Shard;
+use engine::shard::{Input, Shard};
 
 use crate::io::Io;
 use crate::nic::Nic;
 use crate::replica::Replica;
-use crate::replica::input::Input;
+use crate::replica::encoding::body_len;
 use crate::replica::primary::step::Now;
 
 impl<N: Nic> Replica<N> {
@@ -24,7 +24,7 @@ impl<N: Nic> Replica<N> {
         ends: impl Fn(&Shard, u32) -> bool,
     ) -> bool {
         let (entries, _) = self.shards.slots[index].shard.forwarded_entries();
-        let is_ready = self.has_capacity(index, input.body_len(), true, io)
+        let is_ready = self.has_capacity(index, body_len(input), true, io)
             && self.shards.budget.admits_pass(entries);
         if !is_ready {
             return false;

@@ -9,14 +9,13 @@
 
 use arrayvec::ArrayVec;
 use engine::seq::SeqNumber;
-use engine::shard::{Forwarded, Origin, Shard};
+use engine::shard::{Forwarded, Input, Origin, Shard};
 
 use crate::flow_cache::{Partition, Progress, Record};
 use crate::io::Io;
 use crate::io::passing::Kind;
 use crate::nic::Nic;
 use crate::replica::Replica;
-use crate::replica::input::Input;
 use crate::replica::shards::Slot;
 
 /// The longest time in which a scan visits all records, and thus the longest delay of a sample.

@@ -2,7 +2,7 @@
 //! their SYNs, and logging their changes.
 
 use arrayvec::ArrayVec;
-use engine::shard::{ForwardChange, Forwarded, NO_SLOT};
+use engine::shard::{ForwardChange, Forwarded, Input, NO_SLOT};
 use engine::wire::ethernet::{self, Mac};
 
 use contract::GateMode;
@@ -13,7 +13,7 @@ use crate::clock::NS_PER_US;
 use crate::io::Io;
 use crate::nic::{Frame, Nic};
 use crate::replica::Replica;
-use crate::replica::input::{Input, MAX_CHANGES};
+use crate::replica::encoding::MAX_CHANGES;
 use crate::replica::primary::step::Now;
 use crate::replica::shards::{Slot, Waiting};
 

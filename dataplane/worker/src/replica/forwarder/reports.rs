@@ -1,11 +1,12 @@
 //! Logs the byte counts of forwarded connections for the other nodes, periodically and before a connection ends.
 
 use arrayvec::ArrayVec;
+use engine::shard::Input;
 
 use crate::io::Io;
 use crate::nic::Nic;
 use crate::replica::Replica;
-use crate::replica::input::{Input, MAX_CHANGES};
+use crate::replica::encoding::MAX_CHANGES;
 use crate::replica::primary::step::Now;
 
 impl<N: Nic> Replica<N> {

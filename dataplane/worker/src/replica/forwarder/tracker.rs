@@ -34,7 +34,7 @@ use engine::time::Instant;
 use engine::wire::plain::Plain;
 use replication::Lsn;
 
-use super::super::input::MAX_CHANGES;
+use super::super::encoding::MAX_CHANGES;
 use crate::flow_cache::Partition;
 use crate::replica::primary::step::Now;
 use offload::Offload;

@@ -16,8 +16,8 @@ use replication::{GateQueue, Loan, Lsn, RecordKind, confirmed_by_all, held_by_ma
 
 use crate::io::Io;
 use crate::nic::{Frame, Nic};
+use crate::replica::encoding::TIME_BYTES;
 use crate::replica::flood::tap;
-use crate::replica::input::TIME_BYTES;
 
 use super::channel::Channel;
 use super::throttle::Throttle;

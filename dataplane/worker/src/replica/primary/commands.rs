@@ -1,6 +1,6 @@
 //! Backend commands from operators and health checks. They are logged, so their effects survive a takeover.
 
-use engine::shard::{BackendChange, BackendUpdate};
+use engine::shard::{BackendChange, BackendUpdate, Input};
 
 use crate::checks::Findings;
 use crate::io::Io;
@@ -10,7 +10,6 @@ use crate::query::RemovedCommand;
 use super::backup_backends::reset_for;
 use super::step::Now;
 use crate::replica::Replica;
-use crate::replica::input::Input;
 
 impl<N: Nic> Replica<N> {
     /// Queues a command for every shard. Returns false if this node is not active or a command queue is full.
@@ -152,7 +151,7 @@ impl<N: Nic> Replica<N> {
         if !matches!(command.change, BackendChange::Up | BackendChange::Down) {
             self.decisions.note_change();
         }
-        let input: Input<'_> = Input::Command(command);
+        let input = Input::Command(command);
         if !command.ends {
             return self.log_and_step(index, now, input, io);
         }

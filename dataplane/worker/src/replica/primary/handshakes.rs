@@ -4,6 +4,7 @@
 //! is still needed, whichever node is the primary queues it again.
 
 use engine::settings::ServiceSettings;
+use engine::shard::Input;
 use engine::tls::{HandshakeId, HandshakeResult, TicketKey};
 use handshake::{Completed, StepQueue};
 
@@ -11,7 +12,7 @@ use crate::io::Io;
 use crate::nic::Nic;
 
 use super::step::Now;
-use crate::replica::input::{Input, TIME_BYTES};
+use crate::replica::encoding::TIME_BYTES;
 use crate::replica::{Replica, State};
 
 /// Identifies a step within a worker.

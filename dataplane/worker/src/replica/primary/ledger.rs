@@ -1,7 +1,7 @@
 //! Logs the inputs that a shard needs because of other shards: the wake-ups of its queues, and new writers. See
 //! `engine/src/group`.
 
-use engine::shard::PoolUpdate;
+use engine::shard::{Input, PoolUpdate};
 use replication::GateQueue;
 
 use crate::io::Io;
@@ -9,7 +9,6 @@ use crate::nic::Nic;
 
 use super::step::Now;
 use crate::replica::Replica;
-use crate::replica::input::Input;
 
 impl<N: Nic> Replica<N> {
     /// Returns whether this is the first worker to notice the ledger's latest notification.

@@ -29,7 +29,7 @@ use contract::{GateMode, Path};
 use engine::egress::MAX_LONG_PARTS;
 use engine::hash::flow_hash;
 use engine::settings::ServiceSettings;
-use engine::shard::{NO_SLOT, Shard};
+use engine::shard::{Input, NO_SLOT, Shard};
 use engine::time::Instant;
 use engine::wire::ethernet::{self, Mac};
 use engine::wire::icmp_error::IcmpError;
@@ -43,7 +43,7 @@ use crate::nic::{Frame, Nic};
 
 use self::screen::Screen;
 use self::step::Now;
-use super::input::{self, Input, LENGTH_BYTES, MAX_BODY_BYTES, TIME_BYTES};
+use super::encoding::{self, Arrivals, LENGTH_BYTES, MAX_BODY_BYTES, TIME_BYTES};
 use super::shards::{Slot, Waiting};
 use super::{Replica, State};
 
@@ -379,8 +379,9 @@ impl<N: Nic> Replica<N> {
         } else if is_due || accepted_count > 0 {
             slot.needs_time_step = false;
             let (step, waiting) = self.step_of(index);
-            let segments = accepted(&waiting[..count], refused).map(Waiting::arrival);
-            step.run(now, Input::Segments(segments), loan, io);
+            let mut arrivals = Arrivals::new();
+            arrivals.extend(accepted(&waiting[..count], refused).map(Waiting::arrival));
+            step.run(now, Input::Segments(&arrivals), loan, io);
         }
         io.counters.segments += accepted_count;
 
@@ -531,7 +532,7 @@ impl<N: Nic> Replica<N> {
 
     /// Returns whether another burst may be received, or whether it must wait in the NIC until the role has changed.
     pub fn can_accept_burst(&self) -> bool {
-        let half = input::MAX_SEGMENTS / 2;
+        let half = encoding::MAX_SEGMENTS / 2;
         !self.blocked
             || self.has_backlogs()
             || self.ownership.only_forwards()
@@ -577,7 +578,7 @@ fn large_segments<F: Frame>(waiting: &[Waiting<F>]) -> u64 {
 }
 
 #[inline(always)]
-fn accepted<F>(waiting: &[Waiting<F>], refused: u64) -> impl Iterator<Item = &Waiting<F>> + Clone {
+fn accepted<F>(waiting: &[Waiting<F>], refused: u64) -> impl Iterator<Item = &Waiting<F>> {
     let numbered = waiting.iter().enumerate();
     numbered.filter(move |(number, _)| refused >> number & 1 == 0).map(|(_, waiting)| waiting)
 }

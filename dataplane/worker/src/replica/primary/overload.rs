@@ -8,7 +8,7 @@ use super::backlog::{Dequeued, PRIORITIES, Priority};
 use crate::io::Io;
 use crate::nic::{BURST, Frame, Nic};
 use crate::replica::Replica;
-use crate::replica::input::MAX_SEGMENTS;
+use crate::replica::encoding::MAX_SEGMENTS;
 use crate::replica::shards::{Slot, Waiting};
 
 /// The segments with high priority that one iteration takes.

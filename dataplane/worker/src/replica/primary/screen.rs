@@ -20,8 +20,8 @@ use crate::io::{Io, Ownership, Ports, responses};
 use crate::nic::{Frame, Nic};
 
 use super::lost::LostConnections;
+use crate::replica::encoding::MAX_SEGMENTS;
 use crate::replica::forwarder::send_generated;
-use crate::replica::input::MAX_SEGMENTS;
 use crate::replica::shards::Waiting;
 
 const _: () = assert!(MAX_SEGMENTS <= u64::BITS as usize && segment::RESET_LEN <= MAX_ANSWER_LEN);

@@ -4,7 +4,7 @@
 //! logs a command for each shard that lacks one. Marks therefore also reach other groups, through the copies of this
 //! group's shards on their primaries. Only a primary acts on refused health checks.
 
-use engine::shard::{BackendMark, Staleness};
+use engine::shard::{BackendMark, Input, Staleness};
 
 use crate::checks::Mark;
 use crate::events::Event;
@@ -12,7 +12,6 @@ use crate::io::{Io, MAIN_WORKER};
 use crate::nic::Nic;
 
 use super::step::Now;
-use crate::replica::input::Input;
 use crate::replica::{Replica, State};
 
 /// Interval at which a worker compares its shards' marks with those of the node.

@@ -2,19 +2,19 @@
 //! its input.
 
 use contract::GateMode;
-use engine::shard::{Arrival, Shard};
+use engine::shard::{Input, Shard};
 use engine::time::Instant;
 use engine::wire::ethernet::Mac;
 use replication::Loan;
 
 use crate::io::Io;
 use crate::nic::Nic;
+use crate::replica::encoding::{self, encode};
 
 use super::budget::Budget;
 use super::early::LastSent;
 use super::egress::FrameEgress;
 use crate::replica::Replica;
-use crate::replica::input::Input;
 use crate::replica::log::WorkerLog;
 use crate::replica::shards::{Slot, Waiting};
 
@@ -40,13 +40,7 @@ impl<N: Nic> Step<'_, N> {
     /// Steps the shard and logs the input. The caller must have checked [`Replica::has_capacity`]. If `loan` is set,
     /// it must add the frames of the large segments to the log's loans.
     #[inline(always)]
-    pub fn run<'i>(
-        self,
-        now: Now,
-        input: Input<'i, impl Iterator<Item = Arrival<'i>> + Clone>,
-        loan: Option<Loan>,
-        io: &mut Io<N>,
-    ) {
+    pub fn run(self, now: Now, input: Input<'_>, loan: Option<Loan>, io: &mut Io<N>) {
         let Step { index: slot_index, source, shard, last_sent, touched, budget, log } = self;
         let index = shard.index();
         let (gate, lsn) = (&mut log.gate, log.lsn);
@@ -65,18 +59,20 @@ impl<N: Nic> Step<'_, N> {
             counters,
         };
         let work = shard.work_done();
-        let parsed = input.clone().step(now.shard, shard, &mut egress);
+        let result = shard.apply(now.shard, input, &mut egress);
         budget.charge(shard.work_done() - work);
-        debug_assert_eq!(parsed, Ok(()), "segments should have been validated on receive");
+        debug_assert_eq!(result, Ok(()), "an input should have been validated before its step");
         *touched = true;
         if !log.needs_records(slot_index) {
             return shard.membership().take_decisions(|_| ());
         }
         shard.membership().take_decisions(|decisions| {
-            let input: Input<'_> = Input::Decisions(decisions);
-            input.encode(now.shard, |kind, parts| log.record(slot_index, index, kind, parts, None));
+            let input = Input::Decisions(decisions);
+            encode(input, now.shard, |kind, parts| {
+                log.record(slot_index, index, kind, parts, None)
+            });
         });
-        input.encode(now.shard, |kind, parts| log.record(slot_index, index, kind, parts, loan));
+        encode(input, now.shard, |kind, parts| log.record(slot_index, index, kind, parts, loan));
     }
 }
 
@@ -89,9 +85,10 @@ impl<N: Nic> Replica<N> {
         input: Input<'_>,
         io: &mut Io<N>,
     ) -> bool {
-        let has_capacity = self.has_capacity(index, input.body_len(), input.may_send(), io);
+        let has_capacity =
+            self.has_capacity(index, encoding::body_len(input), input.may_send(), io);
         if has_capacity {
-            self.step_of(index).0.run(now, input.clone(), None, io);
+            self.step_of(index).0.run(now, input, None, io);
             self.shards.slots[index].update_mirror(&input);
         }
         has_capacity

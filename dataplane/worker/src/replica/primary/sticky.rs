@@ -3,7 +3,7 @@
 use arrayvec::ArrayVec;
 use engine::addr::Addr;
 use engine::settings::PoolSettings;
-use engine::shard::StickyClient;
+use engine::shard::{Input, StickyClient};
 use engine::time::Instant;
 
 use crate::io::Io;
@@ -12,7 +12,7 @@ use crate::query::{ListCursor, StickyChunk, StickyEntry, StickyRequest};
 
 use super::step::Now;
 use crate::replica::Replica;
-use crate::replica::input::{Input, MAX_CHANGES};
+use crate::replica::encoding::MAX_CHANGES;
 
 /// The most slots of a table that one query visits.
 const SLOTS_PER_CHUNK: usize = 512;

@@ -10,7 +10,9 @@ use engine::service::ByteStream;
 use engine::settings::{
     PoolMode, PoolSettings, ProxyHeader, ServiceKind, ServiceSettings, SettingsBuilder,
 };
-use engine::shard::{BackendChange, BackendUpdate, ConnectionEnd, ConnectionId, End, Shard};
+use engine::shard::{
+    BackendChange, BackendUpdate, Client, ConnectionEnd, ConnectionId, End, Shard,
+};
 use engine::time::Instant;
 use engine::wire::ethernet::{ETHERTYPE_IPV4, Header};
 use engine::wire::segment::Segment;
@@ -57,7 +59,7 @@ impl Egress for Packets {
 
 /// A simulated host and its most recent connection.
 pub struct Host {
-    shard: Shard,
+    shard: Client,
     id: Option<ConnectionId>,
     /// Earlier connections that are still open.
     older: Vec<ConnectionId>,
@@ -77,7 +79,7 @@ impl Host {
             it.shards = 1;
             it.pool_blocks = 256;
         });
-        let shard = Shard::new(0, config.build().unwrap(), Arc::default());
+        let shard = Shard::new(0, config.build().unwrap(), Arc::default()).into();
         Host {
             shard,
             id: None,

@@ -7,7 +7,7 @@ mod versions;
 mod work;
 
 use engine::settings::{ProxyHeader, Replay};
-use engine::shard::{BackendChange, BackendUpdate, Coverage, End, ReplayCause};
+use engine::shard::{BackendChange, BackendUpdate, Coverage, End, Input, ReplayCause};
 
 use super::net::{Exchange, Net};
 use crate::support::link::Link;
@@ -31,7 +31,7 @@ fn http(request: &str, backends: impl Into<Vec<Script>>) -> Scenario {
 
 fn command(scenario: &mut Scenario, backend: u16, change: BackendChange, reset_connections: bool) {
     let command = BackendUpdate { pool: 0, backend, change, ends: reset_connections };
-    scenario.net.input(|shard, now, out| shard.update_backend(now, &command, out));
+    scenario.net.input(|shard, now, out| shard.apply(now, Input::Command(&command), out).unwrap());
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use engine::addr::{Addr, Endpoint};
 use engine::service::ByteStream;
 use engine::settings::{PoolMode, Replay, ReplaySettings, SettingsBuilder, StandbySettings};
-use engine::shard::{ConnectionId, Coverage, End, ReplayCause, Shard};
+use engine::shard::{Client, ConnectionId, Coverage, End, ReplayCause, Shard};
 use engine::time::Instant;
 
 use crate::relay::net::{BACK, FRONT, relay_config};
@@ -44,7 +44,7 @@ pub fn serves(bytes: impl AsRef<[u8]>, then: Then) -> Script {
 }
 
 impl Script {
-    fn act(&mut self, shard: &mut Shard, max_write: usize) {
+    fn act(&mut self, shard: &mut Client, max_write: usize) {
         let Some(mut stream) = self.id.and_then(|id| shard.stream(id)) else { return };
         if !self.is_stalled {
             self.received.extend(read_all(&mut stream));

@@ -4,7 +4,7 @@ mod recording;
 
 use engine::settings::{PoolMode, Replay, SettingsBuilder, StandbySettings};
 use engine::shard::ReplayCause::{self, *};
-use engine::shard::{BackendChange, ConnectionId, End, Protection, Staleness};
+use engine::shard::{BackendChange, ConnectionId, End, Input, Protection, Staleness};
 
 use super::scenario::Then::{self, Fin, Reset, Stay, Vanish};
 use super::scenario::{Scenario, Script, replay_config, serves};
@@ -74,7 +74,9 @@ impl Scenario {
     }
 
     fn raise_staleness(&mut self, backend: u16, mark: Staleness) {
-        self.net.input(|shard, now, out| shard.raise_staleness(now, (0, backend), mark, out));
+        self.net.input(|shard, now, out| {
+            shard.apply(now, Input::Staleness((0, backend), mark), out).unwrap()
+        });
     }
 
     /// Stops the client from closing in response to a FIN.

@@ -3,13 +3,12 @@
 use contract::decisions::{Command, Commands, Orders, Weight};
 use engine::pool::BackendCounts;
 use engine::settings::PoolSettings;
-use engine::shard::{BackendChange, BackendUpdate, Shard};
+use engine::shard::{BackendChange, BackendUpdate, Input, Shard};
 
 use super::writers::{address_of, fixed_address};
 use crate::io::Io;
 use crate::nic::Nic;
 use crate::replica::Replica;
-use crate::replica::input::Input;
 use crate::replica::primary::step::Now;
 
 /// Returns the command that gives a backend the weight in `counts`, or `None` if it has no identity yet.

@@ -13,12 +13,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use contract::decisions::{Command, Observation, Orders};
+use engine::shard::Input;
 
 use super::step::Now;
 use crate::io::{Io, MAIN_WORKER};
 use crate::nic::Nic;
 use crate::replica::Replica;
-use crate::replica::input::Input;
 
 pub use commands::command_for;
 

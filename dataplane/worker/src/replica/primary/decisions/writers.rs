@@ -8,13 +8,12 @@ use engine::addr::Endpoint;
 use engine::pool::BackendCounts;
 use engine::settings::{BackendConfig, PoolSettings};
 use engine::shard::{
-    BackendChange, BackendMark, BackendUpdate, PoolUpdate, ReplayCause, Shard, Staleness,
+    BackendChange, BackendMark, BackendUpdate, Input, PoolUpdate, ReplayCause, Shard, Staleness,
 };
 
 use crate::io::Io;
 use crate::nic::Nic;
 use crate::replica::Replica;
-use crate::replica::input::Input;
 use crate::replica::primary::step::Now;
 
 pub(super) fn fixed_address(config: &BackendConfig) -> Option<SocketAddr> {

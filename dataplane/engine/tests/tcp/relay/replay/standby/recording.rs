@@ -1,5 +1,7 @@
 //! Tests that a stale mark is recorded before a client sees its effects.
 
+use engine::shard::Input;
+
 use super::*;
 
 #[test]
@@ -11,7 +13,7 @@ fn response_of_only_one_backend_waits_until_the_others_mark_is_recorded() {
     scenario.assert_stale(0, Some(ActiveLost));
     assert!(scenario.received() == "abc" && !scenario.client.fin_received);
 
-    scenario.net.input(|shard, now, out| shard.confirm_record(now, 0, out));
+    scenario.net.input(|shard, now, out| shard.apply(now, Input::ConfirmRecord(0), out).unwrap());
     scenario.run_ms(100);
     assert!(scenario.received() == "abcdef" && scenario.client.fin_received);
 }

@@ -1,4 +1,4 @@
-//! The inputs of a shard, and their encoding as log records. Each record body starts with the shard time in
+//! The encoding of a shard's [`Input`]s as log records. Each record body starts with the shard time in
 //! microseconds (u64). All integers are little-endian, and IPv4 addresses are stored in IPv4-mapped form.
 //!
 //! | input | rest of the body |
@@ -20,24 +20,20 @@
 //! | forwarding changes | per change: connection u32, [`ForwardChange`] u8 |
 //! | forwarding reports | per report: connection u32, bytes in and out u64, client and backend ACK u32, [`Why`] u8 |
 
-use std::iter::Empty;
-
 use arrayvec::ArrayVec;
 use engine::addr::{Addr, Endpoint, Flow};
-use engine::egress::Egress;
 use engine::seq::SeqNumber;
 use engine::shard::{
-    Arrival, BackendChange, BackendUpdate, ForwardChange, ForwardReport, PoolUpdate, Shard,
-    Staleness, Why,
+    Arrival, BackendChange, BackendUpdate, ForwardChange, ForwardReport, Input, NO_SLOT,
+    NewSettings, PoolUpdate, Staleness, Why,
 };
 use engine::time::Instant;
 use engine::tls::{HandshakeResult, Secret};
 use engine::wire::icmp_error::{IcmpError, IcmpErrorKind};
 use replication::RecordKind;
 
-use crate::checks::bitmap;
 use crate::events::RefusedRecord;
-use crate::loaded_settings::{KnownSettings, LoadedSettings};
+use crate::loaded_settings::KnownSettings;
 
 pub(crate) const MAX_SEGMENTS: usize = 64;
 /// Maximum number of changes or reports in one record.
@@ -49,255 +45,152 @@ pub(crate) const LENGTH_BYTES: usize = 2;
 const CHANGE_BYTES: usize = 5;
 const REPORT_BYTES: usize = 29;
 
-/// The IP packets of one step, each of which contains a TCP segment.
-pub(crate) type Packets<'a> = ArrayVec<&'a [u8], MAX_SEGMENTS>;
+/// The segments of one step.
+pub(crate) type Arrivals<'a> = ArrayVec<Arrival<'a>, MAX_SEGMENTS>;
 
-/// An input to a shard. Nothing else can change a shard's state.
-#[derive(Clone, Debug)]
-pub(crate) enum Input<'a, S = Empty<Arrival<'a>>> {
-    /// Received segments. The list is empty if the step only runs timers.
-    Segments(S),
-    /// Kicks the next batch of connections after a takeover.
-    Kick,
-    Icmp(&'a IcmpError),
-    Command(&'a BackendUpdate),
-    /// Raises the staleness of a backend, given by pool and index.
-    Staleness((u16, u16), Staleness),
-    /// The results that the next input obtained from the primary's ledger.
-    Decisions(&'a [u8]),
-    PoolUpdate(PoolUpdate),
-    /// See [`Shard::await_record`].
-    AwaitRecord {
-        pool: u16,
-        keeps_writer: bool,
-    },
-    /// See [`Shard::confirm_record`].
-    ConfirmRecord(u16),
-    Handshake(&'a HandshakeResult),
-    TicketKey(&'a Secret<[u8; 32]>),
-    /// The new settings, and the [`bitmap`] of unchecked backends.
-    Settings(&'a LoadedSettings, &'a [u8]),
-    /// See [`Shard::record_frame_loss`].
-    FrameLoss,
-    /// See [`Shard::expire_clients`].
-    ExpireClients(&'a [(u16, Addr)]),
-    /// See [`Shard::clear_clients`].
-    ClearClients(&'a [(u16, Addr)]),
-    /// Aborts the connections of a retired service whose files the primary does not have.
-    EndDownloads(u16),
-    ForwardChanges(&'a [(u32, ForwardChange)]),
-    ForwardReports(&'a [(u32, ForwardReport)]),
+/// Encodes the input, and calls `append` with the record kind and the parts of the body.
+#[inline(always)]
+pub(crate) fn encode<R>(
+    input: Input<'_>,
+    now: Instant,
+    append: impl FnOnce(RecordKind, &[&[u8]]) -> R,
+) -> R {
+    let now = now.as_micros().to_le_bytes();
+    let segments = match input {
+        Input::Segments(segments) => segments,
+        Input::Decisions(bytes) => return append(RecordKind::Decisions, &[&now, bytes]),
+        // Secrets must not be copied into a buffer that is not wiped.
+        Input::Handshake(result) => {
+            return append(RecordKind::Handshake, &[&now, &result.encode()]);
+        }
+        Input::TicketKey(secret) => return append(RecordKind::TicketKey, &[&now, &secret[..]]),
+        Input::Settings(NewSettings { number, unchecked, .. }) => {
+            return append(RecordKind::Settings, &[&now, &number.to_le_bytes(), unchecked]);
+        }
+        _ => {
+            let mut body = ArrayVec::<u8, { MAX_CHANGES * REPORT_BYTES }>::new();
+            let kind = write(input, |bytes| body.extend(bytes.iter().copied()));
+            return append(kind, &[&now, &body]);
+        }
+    };
+    // Pass the packets by reference to avoid an intermediate copy.
+    let mut lengths = [[0; LENGTH_BYTES]; MAX_SEGMENTS];
+    let mut parts: ArrayVec<&[u8], { 1 + 2 * MAX_SEGMENTS }> = ArrayVec::new();
+    parts.push(&now);
+    for (length, Arrival { packet, .. }) in lengths.iter_mut().zip(segments) {
+        *length = (packet.len() as u16).to_le_bytes();
+        parts.push(length);
+        parts.push(packet);
+    }
+    append(RecordKind::Input, &parts)
 }
 
-impl<'a, S: Iterator<Item = Arrival<'a>> + Clone> Input<'a, S> {
-    /// Steps the shard with this input. The primary and the backups all use this function.
-    #[inline(always)]
-    pub fn step(
-        self,
-        now: Instant,
-        shard: &mut Shard,
-        egress: &mut impl Egress,
-    ) -> Result<(), RefusedRecord> {
-        match self {
-            Input::Segments(segments) => {
-                shard.step_packets(now, segments, egress).map_err(|_| RefusedRecord::Segment)?;
-            }
-            Input::Kick => shard.kick(now, egress),
-            Input::Icmp(error) => shard.icmp_error(now, error, egress),
-            Input::Command(command) => shard.update_backend(now, command, egress),
-            Input::Staleness(backend, staleness) => {
-                shard.raise_staleness(now, backend, staleness, egress)
-            }
-            Input::Decisions(decisions) => shard.membership().follow_decisions(decisions),
-            Input::PoolUpdate(update) => shard.update_pool(now, &update, egress),
-            Input::AwaitRecord { pool, keeps_writer } => {
-                shard.await_record(now, pool, keeps_writer)
-            }
-            Input::ConfirmRecord(pool) => shard.confirm_record(now, pool, egress),
-            Input::Handshake(result) => shard.apply_handshake(now, result, egress),
-            Input::TicketKey(secret) => shard.add_ticket_key(now, secret),
-            Input::Settings(LoadedSettings { config, content, .. }, unchecked) => {
-                let is_unchecked = bitmap::reader(config, unchecked);
-                let result = shard.apply_settings(now, config, content, &is_unchecked, egress);
-                debug_assert_eq!(
-                    result,
-                    Ok(()),
-                    "settings should have been validated when they were loaded"
-                );
-            }
-            Input::FrameLoss => shard.record_frame_loss(now),
-            Input::ExpireClients(clients) => shard.expire_clients(now, clients),
-            Input::ClearClients(clients) => shard.clear_clients(now, clients),
-            Input::EndDownloads(service) => shard.abort_downloads(now, service, egress),
-            Input::ForwardChanges(all) => shard.apply_forward_changes(now, all.iter().copied()),
-            Input::ForwardReports(all) => shard.apply_forward_reports(now, all.iter().copied()),
+/// Writes the body except for the time and the packets, and returns the record kind.
+fn write(input: Input<'_>, mut sink: impl FnMut(&[u8])) -> RecordKind {
+    let mut put = |parts: &[&[u8]]| {
+        for part in parts {
+            sink(part);
         }
-        Ok(())
-    }
+    };
 
-    /// Encodes the input, and calls `append` with the record kind and the parts of the body.
-    #[inline(always)]
-    pub fn encode<R>(&self, now: Instant, append: impl FnOnce(RecordKind, &[&[u8]]) -> R) -> R {
-        let now = now.as_micros().to_le_bytes();
-        let segments = match self {
-            Input::Segments(segments) => segments,
-            Input::Decisions(bytes) => return append(RecordKind::Decisions, &[&now, bytes]),
-            // Secrets must not be copied into a buffer that is not wiped.
-            Input::Handshake(result) => {
-                return append(RecordKind::Handshake, &[&now, &result.encode()]);
+    match input {
+        Input::Segments(_) => RecordKind::Input,
+        Input::Kick => RecordKind::Kick,
+        Input::FrameLoss => RecordKind::FrameLoss,
+        Input::Icmp(error) => {
+            let (kind, mtu) = match error.kind {
+                IcmpErrorKind::TooBig { mtu } => (0, mtu),
+                IcmpErrorKind::Hard => (1, 0),
+                IcmpErrorKind::Soft => (2, 0),
+            };
+            for endpoint in [error.flow.local, error.flow.remote] {
+                put(&[&endpoint.addr.octets(), &endpoint.port.to_le_bytes()]);
             }
-            Input::TicketKey(secret) => return append(RecordKind::TicketKey, &[&now, &secret[..]]),
-            Input::Settings(settings, unchecked) => {
-                return append(
-                    RecordKind::Settings,
-                    &[&now, &settings.number.to_le_bytes(), unchecked],
-                );
-            }
-            _ => {
-                let mut body = ArrayVec::<u8, { MAX_CHANGES * REPORT_BYTES }>::new();
-                let kind = self.write(|bytes| body.extend(bytes.iter().copied()));
-                return append(kind, &[&now, &body]);
-            }
-        };
-        // Pass the packets by reference to avoid an intermediate copy.
-        let mut lengths = [[0; LENGTH_BYTES]; MAX_SEGMENTS];
-        let mut parts: ArrayVec<&[u8], { 1 + 2 * MAX_SEGMENTS }> = ArrayVec::new();
-        parts.push(&now);
-        for (length, Arrival { packet, .. }) in lengths.iter_mut().zip(segments.clone()) {
-            *length = (packet.len() as u16).to_le_bytes();
-            parts.push(length);
-            parts.push(packet);
+            put(&[&error.seq.0.to_le_bytes(), &[kind], &mtu.to_le_bytes()]);
+            RecordKind::Icmp
         }
-        append(RecordKind::Input, &parts)
-    }
-
-    /// Writes the body except for the time and the packets, and returns the record kind.
-    fn write(&self, mut sink: impl FnMut(&[u8])) -> RecordKind {
-        let mut put = |parts: &[&[u8]]| {
-            for part in parts {
-                sink(part);
+        Input::Command(command) => {
+            let (change, weight, addr) = match command.change {
+                BackendChange::Weight(weight) => (0, weight, Addr::UNSPECIFIED_IPV4),
+                BackendChange::Up => (1, 0, Addr::UNSPECIFIED_IPV4),
+                BackendChange::Down => (2, 0, Addr::UNSPECIFIED_IPV4),
+                BackendChange::Address(Endpoint { addr, port }) => (3, port, addr),
+                BackendChange::Disabled => (4, 0, Addr::UNSPECIFIED_IPV4),
+            };
+            put(&[&command.pool.to_le_bytes(), &command.backend.to_le_bytes(), &[change]]);
+            put(&[&weight.to_le_bytes(), &addr.octets(), &[command.ends.into()]]);
+            RecordKind::Command
+        }
+        Input::Staleness((pool, backend), staleness) => {
+            put(&[&pool.to_le_bytes(), &backend.to_le_bytes(), &staleness.bits().to_le_bytes()]);
+            RecordKind::Staleness
+        }
+        Input::Handshake(result) => {
+            put(&[&result.encode()]);
+            RecordKind::Handshake
+        }
+        Input::Decisions(bytes) => {
+            put(&[bytes]);
+            RecordKind::Decisions
+        }
+        Input::PoolUpdate(PoolUpdate { pool, writer, overtaker, .. }) => {
+            put(&[&pool.to_le_bytes()]);
+            if let Some(writer) = writer {
+                put(&[&writer.addr.octets(), &writer.port.to_le_bytes()]);
+            } else if let Some(client) = overtaker {
+                put(&[&client.to_le_bytes()]);
             }
-        };
-
-        match *self {
-            Input::Segments(_) => RecordKind::Input,
-            Input::Kick => RecordKind::Kick,
-            Input::FrameLoss => RecordKind::FrameLoss,
-            Input::Icmp(error) => {
-                let (kind, mtu) = match error.kind {
-                    IcmpErrorKind::TooBig { mtu } => (0, mtu),
-                    IcmpErrorKind::Hard => (1, 0),
-                    IcmpErrorKind::Soft => (2, 0),
-                };
-                for endpoint in [error.flow.local, error.flow.remote] {
-                    put(&[&endpoint.addr.octets(), &endpoint.port.to_le_bytes()]);
-                }
-                put(&[&error.seq.0.to_le_bytes(), &[kind], &mtu.to_le_bytes()]);
-                RecordKind::Icmp
+            RecordKind::PoolUpdate
+        }
+        Input::TicketKey(secret) => {
+            put(&[&secret[..]]);
+            RecordKind::TicketKey
+        }
+        Input::Settings(NewSettings { number, unchecked, .. }) => {
+            put(&[&number.to_le_bytes(), unchecked]);
+            RecordKind::Settings
+        }
+        Input::ExpireClients(clients) | Input::ClearClients(clients) => {
+            for (pool, addr) in clients {
+                put(&[&pool.to_le_bytes(), &addr.octets()]);
             }
-            Input::Command(command) => {
-                let (change, weight, addr) = match command.change {
-                    BackendChange::Weight(weight) => (0, weight, Addr::UNSPECIFIED_IPV4),
-                    BackendChange::Up => (1, 0, Addr::UNSPECIFIED_IPV4),
-                    BackendChange::Down => (2, 0, Addr::UNSPECIFIED_IPV4),
-                    BackendChange::Address(Endpoint { addr, port }) => (3, port, addr),
-                    BackendChange::Disabled => (4, 0, Addr::UNSPECIFIED_IPV4),
-                };
-                put(&[&command.pool.to_le_bytes(), &command.backend.to_le_bytes(), &[change]]);
-                put(&[&weight.to_le_bytes(), &addr.octets(), &[command.ends.into()]]);
-                RecordKind::Command
+            match input {
+                Input::ExpireClients(_) => RecordKind::ExpireClients,
+                _ => RecordKind::ClearClients,
             }
-            Input::Staleness((pool, backend), staleness) => {
-                put(&[
-                    &pool.to_le_bytes(),
-                    &backend.to_le_bytes(),
-                    &staleness.bits().to_le_bytes(),
-                ]);
-                RecordKind::Staleness
+        }
+        Input::AwaitRecord { pool, keeps_writer } => {
+            put(&[&pool.to_le_bytes(), &[keeps_writer.into()]]);
+            RecordKind::Recorded
+        }
+        Input::ConfirmRecord(pool) => {
+            put(&[&pool.to_le_bytes(), &[2]]);
+            RecordKind::Recorded
+        }
+        Input::EndDownloads(service) => {
+            put(&[&service.to_le_bytes()]);
+            RecordKind::EndDownloads
+        }
+        Input::ForwardChanges(changes) => {
+            for (id, change) in changes {
+                put(&[&id.to_le_bytes(), &[*change as u8]]);
             }
-            Input::Handshake(result) => {
-                put(&[&result.encode()]);
-                RecordKind::Handshake
+            RecordKind::Forwarded
+        }
+        Input::ForwardReports(reports) => {
+            for (id, ForwardReport { bytes_in, bytes_out, acked, why: reason }) in reports {
+                put(&[&id.to_le_bytes(), &bytes_in.to_le_bytes(), &bytes_out.to_le_bytes()]);
+                put(&[&acked[0].0.to_le_bytes(), &acked[1].0.to_le_bytes(), &[*reason as u8]]);
             }
-            Input::Decisions(bytes) => {
-                put(&[bytes]);
-                RecordKind::Decisions
-            }
-            Input::PoolUpdate(PoolUpdate { pool, writer, overtaker, .. }) => {
-                put(&[&pool.to_le_bytes()]);
-                if let Some(writer) = writer {
-                    put(&[&writer.addr.octets(), &writer.port.to_le_bytes()]);
-                } else if let Some(client) = overtaker {
-                    put(&[&client.to_le_bytes()]);
-                }
-                RecordKind::PoolUpdate
-            }
-            Input::TicketKey(secret) => {
-                put(&[&secret[..]]);
-                RecordKind::TicketKey
-            }
-            Input::Settings(settings, unchecked) => {
-                put(&[&settings.number.to_le_bytes(), unchecked]);
-                RecordKind::Settings
-            }
-            Input::ExpireClients(clients) | Input::ClearClients(clients) => {
-                for (pool, addr) in clients {
-                    put(&[&pool.to_le_bytes(), &addr.octets()]);
-                }
-                match self {
-                    Input::ExpireClients(_) => RecordKind::ExpireClients,
-                    _ => RecordKind::ClearClients,
-                }
-            }
-            Input::AwaitRecord { pool, keeps_writer } => {
-                put(&[&pool.to_le_bytes(), &[keeps_writer.into()]]);
-                RecordKind::Recorded
-            }
-            Input::ConfirmRecord(pool) => {
-                put(&[&pool.to_le_bytes(), &[2]]);
-                RecordKind::Recorded
-            }
-            Input::EndDownloads(service) => {
-                put(&[&service.to_le_bytes()]);
-                RecordKind::EndDownloads
-            }
-            Input::ForwardChanges(changes) => {
-                for (id, change) in changes {
-                    put(&[&id.to_le_bytes(), &[*change as u8]]);
-                }
-                RecordKind::Forwarded
-            }
-            Input::ForwardReports(reports) => {
-                for (id, ForwardReport { bytes_in, bytes_out, acked, why: reason }) in reports {
-                    put(&[&id.to_le_bytes(), &bytes_in.to_le_bytes(), &bytes_out.to_le_bytes()]);
-                    put(&[&acked[0].0.to_le_bytes(), &acked[1].0.to_le_bytes(), &[*reason as u8]]);
-                }
-                RecordKind::ForwardReports
-            }
+            RecordKind::ForwardReports
         }
     }
 }
 
-impl Input<'_> {
-    pub fn body_len(&self) -> usize {
-        let mut len = TIME_BYTES;
-        self.write(|bytes| len += bytes.len());
-        len
-    }
-
-    /// Returns whether a step with this input may send packets.
-    pub fn may_send(&self) -> bool {
-        !matches!(
-            self,
-            Input::ForwardChanges(_)
-                | Input::ForwardReports(_)
-                | Input::TicketKey(_)
-                | Input::FrameLoss
-                | Input::AwaitRecord { .. }
-                | Input::ExpireClients(_)
-                | Input::ClearClients(_)
-        )
-    }
+pub(crate) fn body_len(input: Input<'_>) -> usize {
+    let mut len = TIME_BYTES;
+    write(input, |bytes| len += bytes.len());
+    len
 }
 
 pub(crate) struct Body<'a>(pub &'a [u8]);
@@ -311,11 +204,12 @@ impl<'a> Body<'a> {
 
     /// Reads the packets of an [`Input::Segments`] record into an empty list. They are parsed later by the shard.
     #[inline]
-    pub fn packets(mut self, packets: &mut Packets<'a>) -> Result<(), RefusedRecord> {
+    pub fn packets(mut self, arrivals: &mut Arrivals<'a>) -> Result<(), RefusedRecord> {
         while !self.0.is_empty() {
             let length = usize::from(self.u16()?);
             let (packet, rest) = self.0.split_at_checked(length).ok_or(RefusedRecord::Malformed)?;
-            packets.try_push(packet).map_err(|_| RefusedRecord::TooMany)?;
+            let arrival = Arrival { packet, slot: NO_SLOT };
+            arrivals.try_push(arrival).map_err(|_| RefusedRecord::TooMany)?;
             self.0 = rest;
         }
         Ok(())
@@ -353,7 +247,7 @@ impl<'a> Body<'a> {
             RecordKind::TicketKey => Input::TicketKey(&Secret::new(self.bytes()?)),
             RecordKind::Settings => {
                 let settings = known.find(self.u64()?).ok_or(RefusedRecord::Settings)?;
-                Input::Settings(settings, std::mem::take(&mut self.0))
+                settings.as_input(std::mem::take(&mut self.0))
             }
             RecordKind::ExpireClients => Input::ExpireClients(&self.clients()?),
             RecordKind::ClearClients => Input::ClearClients(&self.clients()?),
@@ -464,7 +358,6 @@ impl<'a> Body<'a> {
 
 #[cfg(test)]
 mod tests {
-    use engine::shard::NO_SLOT;
     use proptest::prelude::*;
 
     use super::*;
@@ -472,7 +365,7 @@ mod tests {
     const NOW: Instant = Instant::from_micros(42);
 
     fn read(kind: RecordKind, bytes: &[u8]) -> Result<(Instant, String), RefusedRecord> {
-        let (mut body, mut packets) = (Body(bytes), Packets::new());
+        let (mut body, mut packets) = (Body(bytes), Arrivals::new());
         let now = body.time()?;
         let text = match kind {
             RecordKind::Input => body.packets(&mut packets).map(|()| format!("{packets:?}")),
@@ -482,8 +375,8 @@ mod tests {
     }
 
     fn assert_round_trip(input: Input<'_>, len: usize) {
-        let (kind, body) = input.encode(NOW, |kind, parts| (kind, parts.concat()));
-        assert_eq!((body.len(), input.body_len()), (len, len));
+        let (kind, body) = encode(input, NOW, |kind, parts| (kind, parts.concat()));
+        assert_eq!((body.len(), body_len(input)), (len, len));
         assert_eq!(read(kind, &body), Ok((NOW, format!("{input:?}"))));
         assert!(read(kind, &body[..len - 1]).is_err());
         assert!(read(kind, &[&body[..], &[0]].concat()).is_err());
@@ -491,9 +384,9 @@ mod tests {
 
     #[test]
     fn truncated_segment_is_rejected() {
-        let packets: [&[u8]; 2] = [&[1; 40], &[2; 41]];
-        let input = Input::Segments(packets.iter().map(|packet| Arrival { packet, slot: NO_SLOT }));
-        let (kind, body) = input.encode(NOW, |kind, parts| (kind, parts.concat()));
+        let packets = [&[1; 40][..], &[2; 41]].map(|packet| Arrival { packet, slot: NO_SLOT });
+        let input = Input::Segments(&packets);
+        let (kind, body) = encode(input, NOW, |kind, parts| (kind, parts.concat()));
         assert_eq!(read(kind, &body), Ok((NOW, format!("{packets:?}"))));
         for len in 0..body.len() {
             assert_eq!(read(kind, &body[..len]).is_ok(), [8, 50].contains(&len), "{len}");

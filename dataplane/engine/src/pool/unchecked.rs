@@ -1,8 +1,6 @@
 //! The log's encoding of the backends that have not passed their check: one bit for each backend of each pool, in order.
 
-use engine::settings::Settings;
-
-use super::Findings;
+use crate::settings::Settings;
 
 fn first_bits(config: &Settings) -> Vec<usize> {
     let sizes = config.pools.iter().map(|pool| pool.backends.len());
@@ -13,10 +11,11 @@ fn first_bits(config: &Settings) -> Vec<usize> {
     [0].into_iter().chain(ends).collect()
 }
 
-pub(crate) fn of_unchecked(config: &Settings, findings: &Findings) -> Vec<u8> {
+/// Encodes the backends, each given by the indices of its pool and itself.
+pub fn bitmap(config: &Settings, backends: impl Iterator<Item = (usize, usize)>) -> Vec<u8> {
     let first_bits = first_bits(config);
     let mut bytes = vec![0; first_bits[config.pools.len()] / 8 + 1];
-    for (pool, backend) in findings.not_passed() {
+    for (pool, backend) in backends {
         let bit = first_bits[pool] + backend;
         bytes[bit / 8] |= 1 << (bit % 8);
     }

@@ -6,7 +6,7 @@
 //!
 //! The waiting readers form a queue, and a step without other work resumes one. The caller sets the pace.
 
-use super::Shard;
+use super::Connections;
 use crate::tcp::State;
 use crate::tcp::tcb::{Tcb, TcbFlags};
 use crate::tcp::timers::NEVER;
@@ -17,31 +17,17 @@ const MIN_PAUSE_US: u64 = 100_000;
 
 /// Returns whether a client's window has admitted no full segment for a while.
 #[inline]
-pub(super) fn is_paused(tcb: &Tcb, now: Instant) -> bool {
+pub(crate) fn is_paused(tcb: &Tcb, now: Instant) -> bool {
     tcb.snd_wnd < tcb.mss.into()
         && matches!(tcb.state, State::Established | State::CloseWait)
         && !tcb.has(TcbFlags::ACTIVE | TcbFlags::SLOW_READER)
         && now.since_us(tcb.sent_at) >= MIN_PAUSE_US
 }
 
-impl Shard {
-    /// Returns whether slow readers are waiting for a step without input or expired timers.
-    #[inline]
-    #[must_use]
-    pub fn has_slow_readers(&self) -> bool {
-        self.scheduler.has_slow_readers()
-    }
-
-    /// Like [`next_deadline`](Self::next_deadline), but ignores the [slow readers](Self::has_slow_readers).
-    #[inline]
-    #[must_use]
-    pub fn next_urgent_deadline(&self) -> Option<Instant> {
-        self.scheduler.next_deadline(self.now)
-    }
-
+impl Connections<'_> {
     /// Queues a relay's client that was [paused](is_paused), if the last segment has reopened its window.
     #[cold]
-    pub(super) fn queue_slow_reader(&mut self, id: u32) {
+    pub fn queue_slow_reader(&mut self, id: u32) {
         let Some((tcb, _)) = self.slots.leg(id) else { return };
         let can_resume = tcb.snd_wnd >= tcb.mss.into() && tcb.unsent() > 0 && tcb.pipe() == 0;
         if can_resume {
@@ -53,7 +39,7 @@ impl Shard {
 
     /// Moves the reader that has waited longest to the run queue.
     #[cold]
-    pub(super) fn resume_slow_reader(&mut self) {
+    pub fn resume_slow_reader(&mut self) {
         let Some(id) = self.scheduler.pop_slow_reader() else { return };
         let Some(tcb) = self.slots.tcb_mut(id) else { return };
 
