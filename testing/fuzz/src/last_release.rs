@@ -23,7 +23,7 @@ fn read(name: &str, version: u16) -> Vec<u8> {
 
 fn assert_converts(name: &str, version: u16, config: &Arc<Settings>, content: Arc<Content>) {
     let shard = Shard::restore(Arc::clone(config), content, &read(name, version)).unwrap();
-    assert!(shard.memory().connections + shard.forwarded_count() as u32 > 0);
+    assert!(shard.memory().connections + shard.forwarded().count() as u32 > 0);
     assert!(forwarding::save(&shard) == read(name, 14), "the state of {name} has changed");
 }
 

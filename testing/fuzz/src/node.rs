@@ -13,7 +13,6 @@ use engine::addr::{Addr, Endpoint};
 use engine::content::Content;
 use engine::seq::SeqNumber;
 use engine::settings::{ServiceKind, ServiceSettings};
-use engine::shard::Shard;
 use engine::wire::ethernet::{self, ETHERTYPE_ARP, ETHERTYPE_IPV4, ETHERTYPE_IPV6, Header, Mac};
 use engine::wire::plain::Plain;
 use engine::wire::segment::Segment as Parsed;
@@ -536,7 +535,9 @@ impl World {
         while let Some(frame) = self.lan.take() {
             let (header, packet) =
                 Header::parse(&frame).expect("the worker sent a malformed frame");
-            let forwards = self.built.workers[0].groups()[0].shards().any(Shard::has_forwarded);
+            let forwards = self.built.workers[0].groups()[0]
+                .shards()
+                .any(|shard| !shard.forwarded().is_empty());
             if !(self.had_raw && forwards && Plain::read(packet).is_some()) {
                 validate(&frame);
             }

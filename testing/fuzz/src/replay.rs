@@ -81,7 +81,7 @@ pub fn snapshot() -> Vec<u8> {
         (0..CLIENTS).for_each(|client| act(&mut shard, kind, 2 * client, &[]));
     }
     BEFORE.iter().for_each(|&(kind, peer, text)| act(&mut shard, kind, peer, text.as_bytes()));
-    let covered = shard.pools().map(|pool| pool.replay.covered - pool.replay.uncovered);
+    let covered = shard.pools().counts().map(|pool| pool.replay.covered - pool.replay.uncovered);
     assert_eq!(covered.sum::<u64>(), u64::from(CLIENTS));
     save(&shard)
 }
@@ -122,7 +122,8 @@ pub(crate) fn act_on(
         (_, None) => {}
     }
     // Backends accept connections immediately.
-    let opening: Vec<_> = shard.states().filter(|(_, state)| *state == State::SynSent).collect();
+    let opening: Vec<_> =
+        shard.connections().states().filter(|(_, state)| *state == State::SynSent).collect();
     opening.into_iter().for_each(|(flow, _)| send(shard, flow, Flags::SYN | Flags::ACK, &[]));
     assert_eq!(shard.check(), Ok(()));
 }
@@ -134,8 +135,8 @@ fn flow_of(shard: &Shard, peer: u8) -> Option<Flow> {
     if peer.is_multiple_of(2) {
         return Some(flow);
     }
-    let id = shard.connections(0).find(|info| info.flow == flow)?.id;
-    Some(shard.backend_leg(ConnectionId(id))?.flow)
+    let id = shard.connections().list(0).find(|info| info.flow == flow)?.id;
+    Some(shard.connections().backend_leg(ConnectionId(id))?.flow)
 }
 
 /// Sends a peer's next in-order segment, which acknowledges everything.
@@ -145,7 +146,7 @@ fn send(shard: &mut Shard, flow: Flow, flags: Flags, payload: &[u8]) {
     if !from.addr.is_same_version(&to.addr) {
         return;
     }
-    let numbers = shard.standing(&flow).map(|state| (state.rcv_nxt, state.snd_nxt));
+    let numbers = shard.connections().state_of(&flow).map(|state| (state.rcv_nxt, state.snd_nxt));
     let (seq, ack) = numbers.unwrap_or((SeqNumber(1000), SeqNumber(0)));
     let (options, payload) = (Options::default(), payload.to_vec());
     let packet = Segment { from, to, seq, ack, flags, window: 4000, options, payload }.to_bytes();

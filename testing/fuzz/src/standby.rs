@@ -71,7 +71,7 @@ pub fn snapshot() -> Vec<u8> {
         [SYN, DATA].into_iter().for_each(|kind| act(&mut shard, kind, 3 * client, &[]));
     }
     BEFORE.iter().for_each(|&(kind, peer, text)| act(&mut shard, kind, peer, text.as_bytes()));
-    assert_eq!((0..3).map(|pool| shard.standby_counts(pool).protected).sum::<u32>(), 5);
+    assert_eq!((0..3).map(|pool| shard.pools().standby_counts(pool).protected).sum::<u32>(), 5);
     save(&shard)
 }
 
@@ -97,7 +97,7 @@ fn flow_of(shard: &Shard, peer: u8) -> Option<Flow> {
         remote: Endpoint::new(CLIENT, 40_000 + client),
     };
     // The clients connected in order, and each one's legs took the next two slots.
-    let leg = || Some(shard.connection_info(ConnectionId(3 * u32::from(client) + role))?.flow);
+    let leg = || Some(shard.connections().info(ConnectionId(3 * u32::from(client) + role))?.flow);
     if role == 0 { Some(flow) } else { leg() }
 }
 

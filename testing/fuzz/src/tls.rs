@@ -98,8 +98,11 @@ static PREPARED: LazyLock<(Vec<u8>, Vec<Client>)> = LazyLock::new(|| {
         act(&mut shard, &mut clients, (kind, client, text.as_bytes()));
     }
     shard.apply(shard.now(), Input::TicketKey(&Secret::new([1; 32])), &mut Wire).expect(VALID);
-    let counts = shard.tls_counts();
-    assert_eq!((counts.handshakes, counts.key_updates, shard.handshakes_in_progress()), (3, 1, 2));
+    let counts = shard.tls().counts();
+    assert_eq!(
+        (counts.handshakes, counts.key_updates, shard.tls().handshakes_in_progress()),
+        (3, 1, 2)
+    );
     (save(&shard), clients)
 });
 
@@ -158,7 +161,7 @@ fn act(shard: &mut Shard, clients: &mut [Client], (kind, number, payload): (u8, 
 }
 
 fn step_handshake(shard: &mut Shard, choice: u8, output: &[u8]) {
-    let Some(request) = shard.next_handshake() else { return };
+    let Some(request) = shard.tls().next_handshake() else { return };
     let keys = Sealer::new(0).keys();
     let outcome = match choice % 3 {
         0 => Outcome::established(keys.clone(), keys, Details::default()),
@@ -188,7 +191,7 @@ fn send(shard: &mut Shard, client: &mut Client, (kind, number, bytes): (u8, u8, 
     if kind == PARTIAL {
         client.unsent = payload.split_off(payload.len() - 3);
     }
-    let standing = shard.standing(&Flow { local: to, remote: from });
+    let standing = shard.connections().state_of(&Flow { local: to, remote: from });
     let (seq, sent) =
         standing.map_or((SeqNumber(1000), SeqNumber(0)), |it| (it.rcv_nxt, it.snd_nxt));
     // Other segments carry an old acknowledgment, so that records stay in flight.

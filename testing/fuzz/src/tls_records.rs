@@ -112,7 +112,7 @@ impl Session {
         session.send(Flags::SYN, 0, 0);
         session.send(Flags::ACK, 0, HELLO.len());
         let shard = &mut session.shard;
-        let request = shard.next_handshake().expect("the ClientHello is complete");
+        let request = shard.tls().next_handshake().expect("the ClientHello is complete");
         let (now, result) = (shard.now(), request.result(HELLO.len(), Vec::new(), outcome));
         shard.apply(now, Input::Handshake(&result), &mut Wire).expect(VALID);
         session
@@ -178,7 +178,7 @@ impl Session {
 
     fn send(&mut self, flags: Flags, start: usize, end: usize) {
         let (from, to) = (Endpoint::new(CLIENT, 40_000), Endpoint::new(VIP, PORT));
-        let standing = self.shard.standing(&Flow { local: to, remote: from });
+        let standing = self.shard.connections().state_of(&Flow { local: to, remote: from });
         let ack = standing.map_or(SeqNumber(0), |it| it.snd_nxt);
         let seq = SeqNumber(start as u32 + u32::from(!flags.syn()));
         let (options, payload) = (Options::default(), self.stream[start..end].to_vec());

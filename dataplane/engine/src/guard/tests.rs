@@ -128,7 +128,7 @@ impl Harness {
             self.step(&[]);
         }
         let mut segments = [verified(packet)];
-        if self.shard.look_up(&mut segments) {
+        if self.shard.connections().look_up(&mut segments) {
             let mut out = [0; MAX_ANSWER_LEN];
             let now = self.now();
             match self.guard.screen(&self.shard, now, &segments[0], &mut out) {
@@ -164,7 +164,7 @@ impl Harness {
     }
 
     fn established(&self) -> usize {
-        self.shard.count_in(State::Established)
+        self.shard.connections().count_in(State::Established)
     }
 
     /// Advances time, running a step at each of the shard's deadlines.
@@ -215,7 +215,7 @@ fn cookie_preserves_tcp_options() {
     // RFC 7323: later timestamps must not be lower than the cookie's timestamp.
     let (first, next) = (segment.options.timestamps, reply.options.timestamps);
     assert!(first.unwrap().value <= next.unwrap().value);
-    let info = harness.shard.connections(0).next().unwrap();
+    let info = harness.shard.connections().list(0).next().unwrap();
     assert_eq!((info.state, info.mss), (State::Established, 1360 - 12));
     assert_eq!(info.send_window, 8000 << 9);
     assert_eq!(
@@ -248,7 +248,7 @@ fn cookie_works_over_ipv6() {
     let segment = verified(&cookie);
     assert_eq!(segment.options.mss, Some(1440));
     assert!(harness.admits(&ack_for(&cookie, b"")));
-    let info = harness.shard.connections(0).next().unwrap();
+    let info = harness.shard.connections().list(0).next().unwrap();
     assert_eq!((info.state, info.mss), (State::Established, 1220 - 12));
 }
 
@@ -259,7 +259,7 @@ fn cookie_without_timestamps_keeps_only_mss() {
     let segment = verified(&cookie);
     assert_eq!(segment.options, Options { mss: Some(1460), ..Options::default() });
     assert!(harness.admits(&ack_for(&cookie, b"")));
-    let info = harness.shard.connections(0).next().unwrap();
+    let info = harness.shard.connections().list(0).next().unwrap();
     assert_eq!((info.mss, info.send_window), (1360, 8000));
 }
 
@@ -398,7 +398,7 @@ fn segments_after_cookie_ack_belong_to_its_connection() {
     // On its own, the later segment has no valid cookie. It gets no RST because the first segment may still arrive.
     assert_eq!(harness.receive(&later), Response::Nothing);
     let mut segments: Vec<_> = [&ack, &later].map(|packet| verified(packet)).into();
-    assert!(harness.shard.look_up(&mut segments));
+    assert!(harness.shard.connections().look_up(&mut segments));
     let (now, mut out) = (harness.now(), [0; MAX_ANSWER_LEN]);
     for segment in &segments {
         assert_eq!(harness.guard.screen(&harness.shard, now, segment, &mut out), Verdict::Log);
@@ -503,7 +503,7 @@ fn full_backlog_evicts_the_oldest_connection() {
     }
     assert_eq!(harness.shard.services()[0].half_open, 100);
     assert_eq!(harness.shard.stats().half_open_recycled, 50);
-    let oldest = harness.shard.connections(0).map(|info| info.flow.remote).min();
+    let oldest = harness.shard.connections().list(0).map(|info| info.flow.remote).min();
     assert_eq!(oldest, Some(flow(50).local));
 }
 
@@ -549,7 +549,7 @@ fn time_wait_does_not_count_toward_limits() {
         options: Options::default(),
     };
     harness.receive(&packet(&fin, &[]));
-    assert_eq!(harness.shard.count_in(State::TimeWait), 1);
+    assert_eq!(harness.shard.connections().count_in(State::TimeWait), 1);
     assert_eq!(harness.shard.services()[0].connections, 0);
     assert!(matches!(harness.receive(&syn_from_port(1, 3744)), Response::Cookie(_)));
 }

@@ -1,6 +1,6 @@
 //! Statistics about a shard and its connections, for display to operators.
 
-use super::{ConnectionId, ServiceUse, Shard, Slot};
+use super::{ServiceUse, Shard, Slot};
 use crate::addr::Flow;
 use crate::buffer::BLOCK_BYTES;
 use crate::seq::SeqNumber;
@@ -128,7 +128,7 @@ pub struct MemoryUse {
 }
 
 impl ConnectionInfo {
-    fn new(id: u32, tcb: &Tcb, config: &Settings, now: Instant) -> ConnectionInfo {
+    pub(super) fn new(id: u32, tcb: &Tcb, config: &Settings, now: Instant) -> ConnectionInfo {
         ConnectionInfo {
             id,
             flow: tcb.flow,
@@ -178,33 +178,6 @@ impl ConnectionInfo {
 }
 
 impl Shard {
-    /// Returns the connections in ID order, starting at `from` so that a listing can be resumed.
-    pub fn connections(&self, from: u32) -> impl Iterator<Item = ConnectionInfo> {
-        self.slots
-            .live()
-            .skip_while(move |(id, _)| *id < from)
-            .map(|(id, tcb)| ConnectionInfo::new(id, tcb, &self.config, self.now))
-    }
-
-    /// Returns the details of a connection, or `None` if no connection has this ID.
-    #[must_use]
-    pub fn connection_info(&self, id: ConnectionId) -> Option<ConnectionInfo> {
-        let slot = self.slots.get(id.0)?;
-        Some(ConnectionInfo::new(id.0, &slot.tcb, &self.config, self.now))
-    }
-
-    /// Returns the state and sequence numbers of the connection on `flow`, if there is one.
-    #[must_use]
-    pub fn standing(&self, flow: &Flow) -> Option<Standing> {
-        let id = self.slots.find_flow(flow)?;
-        let tcb = &self.slots.get(id)?.tcb;
-        Some(Standing { state: tcb.state, snd_nxt: tcb.snd_nxt, rcv_nxt: tcb.rcv_nxt })
-    }
-
-    pub fn states(&self) -> impl Iterator<Item = (Flow, State)> {
-        self.slots.live().map(|(_, tcb)| (tcb.flow, tcb.state))
-    }
-
     #[must_use]
     pub fn memory(&self) -> MemoryUse {
         let connections = self.config.max_connections as usize;
@@ -215,7 +188,7 @@ impl Shard {
         let bytes_per_connection = size_of::<Option<Slot>>() + queues + wheel + table;
         let shared = &self.shared;
         MemoryUse {
-            connections: u32::try_from(self.slots.table().len() + self.forwarded_count())
+            connections: u32::try_from(self.slots.table().len() + self.forwarded().count())
                 .unwrap_or(u32::MAX),
             half_open: self.usage.services().iter().map(|service| service.half_open).sum(),
             max_connections: self.config.max_connections,
@@ -252,11 +225,6 @@ impl Shard {
     #[must_use]
     pub fn blocks_of(&self, service: usize) -> u32 {
         self.shared.buffers.blocks.used_by(service)
-    }
-
-    #[must_use]
-    pub fn count_in(&self, state: State) -> usize {
-        self.slots.live().filter(|(_, tcb)| tcb.state == state).count()
     }
 
     /// Returns a running total of the work whose cost peers can choose, in units of roughly a nanosecond. Each step

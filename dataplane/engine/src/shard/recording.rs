@@ -2,7 +2,6 @@
 //! until a backup has its cause. A new writer gets no client, and a stateful standby pool sends nothing to its clients.
 
 use super::Shard;
-use crate::addr::Endpoint;
 use crate::connections::connections;
 use crate::egress::Egress;
 use crate::pool::Pool;
@@ -11,17 +10,6 @@ use crate::snapshot::{Reader, SnapshotError, Writer};
 use crate::tcp::State;
 
 impl Shard {
-    /// Returns the indices of the pools that wait for the record.
-    pub fn unrecorded_pools(&self) -> impl Iterator<Item = u16> {
-        unrecorded(&self.pools)
-    }
-
-    /// Returns the address of a pool's single writer, even if it is unavailable.
-    #[must_use]
-    pub fn writer_address(&self, pool: u16) -> Option<Endpoint> {
-        self.pools.get(usize::from(pool))?.writer
-    }
-
     pub(super) fn await_record(&mut self, index: u16, keeps_writer: bool) {
         let Some(pool) = self.pools.get_mut(usize::from(index)) else { return };
 

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::Shard;
 use crate::addr::Endpoint;
 use crate::forwarded::REMOVED;
-use crate::pool::{FIRST_REMOVED, IsUnchecked, MAX_REMOVED, is_removed};
+use crate::pool::{FIRST_REMOVED, IsUnchecked, MAX_REMOVED};
 use crate::renumbering::PoolMap;
 use crate::service::relay::Side;
 use crate::settings::BackendConfig;
@@ -29,34 +29,6 @@ pub struct RemovedBackend<'a> {
 }
 
 impl Shard {
-    /// Returns the removed backends, each with its number of connections. Those without connections
-    /// remain at least until the next reload.
-    pub fn removed_backends(&self) -> impl Iterator<Item = (RemovedBackend<'_>, u32)> {
-        self.pools.iter().zip(0..=u16::MAX).flat_map(move |(pool, index)| {
-            pool.connections().filter_map(move |(backend, connections)| {
-                Some((self.removed_backend((index, backend))?, connections))
-            })
-        })
-    }
-
-    /// Looks up a connection's pool and backend indices. Returns `None` for a configured backend.
-    #[must_use]
-    pub fn removed_backend(&self, indices: (u16, u16)) -> Option<RemovedBackend<'_>> {
-        let (pool, backend) = indices;
-        let pool = usize::from(pool);
-        let settings = self.config.pools.get(pool)?;
-        let config = if is_removed(backend) {
-            self.pools[pool].removed_config(backend)?
-        } else if pool >= self.files.configured_pools(&self.config).len() {
-            settings.backends.get(usize::from(backend))?
-        } else {
-            return None;
-        };
-
-        let is_direct = settings.is_direct();
-        Some(RemovedBackend { indices, pool_name: &settings.name, config, is_direct })
-    }
-
     /// Returns the backends that a reload must not forget.
     pub(super) fn used_backends(&self) -> UsedBackends {
         let mut used = UsedBackends::new();

@@ -1,14 +1,12 @@
-//! The interface through which a worker performs the TLS handshakes of a shard's clients.
+//! Advances the TLS handshakes of a shard's clients.
 
-use super::{ConnectionId, Shard};
+use super::Shard;
 use crate::connections::connections;
 use crate::egress::Egress;
 use crate::relay::ProxyStatus;
 use crate::tls::driver::Handshakes;
 use crate::tls::queues::Stage;
-use crate::tls::{
-    Details, HandshakeId, HandshakeRequest, HandshakeResult, TicketKey, TlsCounts, TlsFailure,
-};
+use crate::tls::{HandshakeResult, TlsFailure};
 
 impl Shard {
     #[inline]
@@ -35,75 +33,6 @@ impl Shard {
     pub(crate) fn has_full_handshake_queue(&self, service: u16) -> bool {
         self.config.services[usize::from(service)].tls.is_some_and(|options| {
             self.shared.tls.queues.len(service, Stage::Queued) >= options.max_handshakes as usize
-        })
-    }
-
-    /// Returns the properties of a connection's TLS session, if its handshake has completed.
-    #[must_use]
-    pub fn tls_details(&self, id: ConnectionId) -> Option<&Details> {
-        self.shared.tls.details(id.0)
-    }
-
-    #[must_use]
-    pub fn tls_counts(&self) -> &TlsCounts {
-        &self.shared.tls.counts
-    }
-
-    #[must_use]
-    pub fn handshakes_in_progress(&self) -> usize {
-        self.shared.tls.queues.total()
-    }
-
-    /// Returns the keys for session tickets, newest first.
-    #[must_use]
-    pub fn ticket_keys(&self) -> &[TicketKey] {
-        &self.shared.tls.ticket_keys
-    }
-
-    /// Returns whether [`next_handshake`](Self::next_handshake) has a request.
-    #[inline]
-    #[must_use]
-    pub fn has_handshake(&self) -> bool {
-        self.shared.tls.queues.has_ready()
-    }
-
-    /// Returns the most urgent handshake step. It stays pending until its result is
-    /// [applied](Self::apply_handshake), so a new primary continues where the old one stopped.
-    #[must_use]
-    pub fn next_handshake(&self) -> Option<HandshakeRequest> {
-        self.handshake_request(self.pending_handshakes().next()?)
-    }
-
-    /// Returns all pending handshake steps, most urgent first.
-    pub fn pending_handshakes(&self) -> impl Iterator<Item = HandshakeId> {
-        self.shared.tls.queues.ready().filter_map(|slot| {
-            let handshake = self.shared.tls.handshake(slot)?;
-            Some(HandshakeId { slot, began_at: handshake.began_at?, step: handshake.steps })
-        })
-    }
-
-    /// Returns the request for a step, unless the step is no longer pending.
-    #[must_use]
-    pub fn handshake_request(&self, id: HandshakeId) -> Option<HandshakeRequest> {
-        let (tcb, handshake) = (self.slots.tcb(id.slot)?, self.shared.tls.pending(id)?);
-        let service = &self.config.services[usize::from(tcb.service)].name;
-        let client =
-            Some(self.client_behind(super::ConnectionId(id.slot)).unwrap_or(tcb.flow.remote));
-        Some(HandshakeRequest {
-            client,
-            ..handshake.request(id, service, &tcb.recv, &self.shared.buffers.blocks)
-        })
-    }
-
-    /// Returns whether the result of an earlier request is still needed. This compares all inputs of the step, because
-    /// the ID may have been reused if the shard has been replaced in the meantime.
-    #[must_use]
-    pub fn awaits_handshake(&self, request: &HandshakeRequest) -> bool {
-        let pending = self.slots.tcb(request.id.slot).zip(self.shared.tls.pending(request.id));
-        pending.is_some_and(|(tcb, handshake)| {
-            self.config.services[usize::from(tcb.service)].name == request.service
-                && handshake.recorded == request.recorded
-                && tcb.recv.starts_with(&self.shared.buffers.blocks, &request.records)
         })
     }
 

@@ -57,7 +57,7 @@ fn syn_is_forwarded_to_a_backend_unmodified() {
         }
         backends.sort_unstable();
         assert_eq!(backends, [[addr(1); 5], [addr(2); 5]].concat());
-        assert_eq!(harness.shard.forwarded_count(), 10);
+        assert_eq!(harness.shard.forwarded().count(), 10);
     }
     check_forwarding(v4);
     check_forwarding(|last| v6(last.into()));
@@ -73,7 +73,7 @@ fn refused_client_gets_another_backend_then_is_removed() {
     let second = harness.step(&packet)[0].0;
     assert_ne!(first, second);
     harness.apply_change(id, ForwardChange::Ended);
-    assert_eq!((harness.id_of(&packet), harness.shard.forwarded_count()), (None, 0));
+    assert_eq!((harness.id_of(&packet), harness.shard.forwarded().count()), (None, 0));
 }
 
 #[test]
@@ -107,7 +107,7 @@ fn valid_cookie_in_flood_is_relayed_from_another_source() {
         (parsed.flow.remote.addr, parsed.flow.local),
         (v4(101), Endpoint::new(to_backend.0, 80))
     );
-    assert_eq!(harness.shard.forwarded_count(), 0);
+    assert_eq!(harness.shard.forwarded().count(), 0);
 }
 
 /// A forwarded connection cannot be queued, so the client has to retransmit its SYN.
@@ -118,8 +118,12 @@ fn syn_is_dropped_while_all_backends_are_full() {
     let mut harness = Harness::of_shard(0, config);
     (4000..4002).for_each(|port| assert_eq!(harness.step(&syn(v4, port)).len(), 1));
     assert_eq!(harness.step(&syn(v4, 4002)), []);
-    let refusals =
-        harness.shard.pools().next().map(|counts| (counts.queue_timeouts, counts.no_backend));
+    let refusals = harness
+        .shard
+        .pools()
+        .counts()
+        .next()
+        .map(|counts| (counts.queue_timeouts, counts.no_backend));
     assert_eq!(
         refusals,
         Some((1, 0)),
@@ -140,5 +144,5 @@ fn all_clients_are_forwarded_without_a_source_address() {
         let packet = syn(v4, port);
         assert_eq!(harness.step(&packet)[0].1, packet);
     }
-    assert_eq!(harness.shard.forwarded_count(), 10);
+    assert_eq!(harness.shard.forwarded().count(), 10);
 }

@@ -94,7 +94,7 @@ impl Harness {
     }
 
     pub fn id_of(&self, syn: &[u8]) -> Option<u32> {
-        self.shard.forwarded_of(&parse(syn)).map(|origin| origin.id)
+        self.shard.forwarded().find(&parse(syn)).map(|origin| origin.id)
     }
 
     fn id(&self, port: u16) -> u32 {
@@ -125,7 +125,7 @@ impl Harness {
     }
 
     fn connections(&self) -> Vec<u32> {
-        self.shard.backends().flatten().map(|backend| backend.connections).collect()
+        self.shard.pools().backends().flatten().map(|backend| backend.connections).collect()
     }
 }
 
@@ -173,7 +173,7 @@ fn syn_is_forwarded_from_port_of_same_shard() {
     ports.sort_unstable();
     ports.dedup();
     assert_eq!((ports.len(), harness.connections()), (10, vec![5, 5]));
-    assert_eq!(harness.shard.count_in(engine::tcp::State::SynReceived), 0);
+    assert_eq!(harness.shard.connections().count_in(engine::tcp::State::SynReceived), 0);
 }
 
 #[test]
@@ -186,7 +186,7 @@ fn refused_connection_tries_next_backend() {
     }
     backends.sort_unstable();
     assert_eq!(backends, [addr(1), addr(2), addr(3)]);
-    let connection = harness.shard.forwarded_view(harness.id(0)).unwrap();
+    let connection = harness.shard.forwarded().connection(harness.id(0)).unwrap();
     assert!(connection.pause_us().is_some(), "the client must wait for the next round");
 }
 
@@ -199,13 +199,13 @@ fn syn_seq_leaves_space_for_proxy_header() {
     let sent = harness.step(&syn(0));
     let parsed = parse(&sent[0].1);
     let id = harness.id(0);
-    let connection = harness.shard.forwarded(id).expect("the connection must exist");
+    let connection = harness.shard.forwarded().get(id).expect("the connection must exist");
     let (header, first_byte) = (connection.header(), connection.introduced_at());
     assert_eq!((header.len(), first_byte), (28, Some(SeqNumber(8))));
     assert_eq!(parsed.seq + 1 + header.len() as u32, SeqNumber(8));
     harness.apply_change(id, ForwardChange::HeaderTaken);
     assert_eq!(
-        harness.shard.forwarded(id).expect("the connection must exist").introduced_at(),
+        harness.shard.forwarded().get(id).expect("the connection must exist").introduced_at(),
         None
     );
 }
@@ -316,7 +316,8 @@ fn client_is_relayed_when_all_backends_are_full() {
     assert_eq!(harness.syn(1).expect("the SYN must be forwarded").1, Flags::SYN);
     let sent = harness.step(&syn(2));
     harness.step(&ack_for(&sent[0].1));
-    let queued = |harness: &Harness| harness.shard.pools().next().map(|counts| counts.queued);
+    let queued =
+        |harness: &Harness| harness.shard.pools().counts().next().map(|counts| counts.queued);
     assert_eq!((queued(&harness), harness.connections()), (Some(1), vec![1, 1]));
     // The freed capacity goes to the queued client.
     harness.apply_change(0, ForwardChange::Ended);
@@ -324,7 +325,7 @@ fn client_is_relayed_when_all_backends_are_full() {
     harness.shard.step(now, &[], &mut Recorder::default());
     harness.shard.check().expect("the shard invariants must hold");
     assert_eq!(harness.connections(), [1, 1]);
-    assert_eq!(harness.shard.forwarded_count(), 1);
+    assert_eq!(harness.shard.forwarded().count(), 1);
 }
 
 #[test]
@@ -357,7 +358,7 @@ fn client_with_valid_cookie_is_relayed_during_flood() {
     let cookie_ack = ack_for(&cookie);
     assert_eq!(harness.screen(&mut guard, &cookie_ack).0, Verdict::Log);
     harness.step(&cookie_ack);
-    assert_eq!((harness.shard.forwarded_count(), harness.shard.stats().cookies_accepted), (3, 1));
+    assert_eq!((harness.shard.forwarded().count(), harness.shard.stats().cookies_accepted), (3, 1));
     assert_eq!(harness.connections().iter().sum::<u32>(), 4);
 }
 
@@ -368,7 +369,7 @@ fn client_is_relayed_if_pool_has_other_ip_version() {
     config.vips.push("fd00::100".parse::<Ipv6Addr>().unwrap().into());
     let mut harness = Harness::new(config);
     assert_eq!(harness.syn(0).expect("the client must get a SYN-ACK").1, Flags::SYN | Flags::ACK);
-    assert_eq!(harness.shard.forwarded_count(), 0);
+    assert_eq!(harness.shard.forwarded().count(), 0);
 }
 
 #[test]
@@ -384,7 +385,7 @@ fn command_terminates_backend_connections() {
 
     // The entries remain until the primary has reset their endpoints.
     for id in 0..6 {
-        assert!(harness.shard.forwarded_view(id).unwrap().is_aborted());
+        assert!(harness.shard.forwarded().connection(id).unwrap().is_aborted());
         harness.apply_change(id, ForwardChange::Ended);
     }
     (0..6).for_each(|number| drop(harness.syn(number)));
@@ -464,11 +465,11 @@ fn outdated_shard_resumes_only_established_connections_and_adopts_later_commands
     harness.shard = shard;
     assert_eq!(lost.len(), 2, "both endpoints of the half-open connection should be reset");
     assert_eq!((harness.usage(), harness.connections()), ((1, 0), vec![1]));
-    assert!(harness.shard.forwarded_count() == 1 && !harness.shard.is_available(0, 0));
+    assert!(harness.shard.forwarded().count() == 1 && !harness.shard.pools().is_available(0, 0));
 
     let mut copy = harness.restored();
     let id = copy.id(1);
-    assert!(copy.shard.forwarded(id).unwrap().is_unproven());
+    assert!(copy.shard.forwarded().get(id).unwrap().is_unproven());
     copy.apply_change(id, ForwardChange::Proven);
-    assert!(!copy.shard.forwarded(id).unwrap().is_unproven());
+    assert!(!copy.shard.forwarded().get(id).unwrap().is_unproven());
 }

@@ -39,7 +39,7 @@ fn run_with_icmp(pair: &mut Pair, us: u64) {
             let flow = Flow { local: segment.flow.remote, remote: segment.flow.local };
             let kind = IcmpErrorKind::TooBig { mtu: 1400 };
             let error = IcmpError { flow, seq: segment.seq, kind };
-            if pair.server.accepts_error(&error) {
+            if pair.server.connections().accepts_error(&error) {
                 let mut out = Recorder::default();
                 pair.server
                     .apply(Instant::from_micros(pair.now_us), Input::Icmp(&error), &mut out)
@@ -117,16 +117,24 @@ fn too_big_error_must_refer_to_segment_in_flight() {
     peer.send(ACK, 1, 5001, &[]);
     let too_big = IcmpErrorKind::TooBig { mtu: 900 };
     for (offset, accepted) in [(1, false), (4001, false), (5001, true), (1 << 20, false)] {
-        assert_eq!(peer.shard.accepts_error(&error(&peer, offset, too_big)), accepted, "{offset}");
+        assert_eq!(
+            peer.shard.connections().accepts_error(&error(&peer, offset, too_big)),
+            accepted,
+            "{offset}"
+        );
     }
     let mut other = error(&peer, 5001, too_big);
     other.flow.remote.port += 1;
     assert!(
-        !peer.shard.accepts_error(&other),
+        !peer.shard.connections().accepts_error(&other),
         "an error for an unknown connection must be ignored"
     );
     // An MTU that our packets already fit is ignored, and an implausibly small one is clamped.
-    assert!(!peer.shard.accepts_error(&error(&peer, 5001, IcmpErrorKind::TooBig { mtu: 1040 })));
+    assert!(!peer.shard.connections().accepts_error(&error(
+        &peer,
+        5001,
+        IcmpErrorKind::TooBig { mtu: 1040 }
+    )));
     let implausible = error(&peer, 5001, IcmpErrorKind::TooBig { mtu: 68 });
     let mut out = Recorder::default();
     peer.shard
@@ -173,7 +181,7 @@ fn ipv6_too_big_counts_header_and_ignores_mtu_below_1280() {
     let now = Instant::from_micros(pair.now_us);
     for (mtu, mss) in [(600, MSS_1400 - 20), (1279, MSS_1400 - 20), (1280, MSS_1280 - 20)] {
         let error = IcmpError { flow, seq: segment.seq, kind: IcmpErrorKind::TooBig { mtu } };
-        assert_eq!(pair.server.accepts_error(&error), mtu == 1280);
+        assert_eq!(pair.server.connections().accepts_error(&error), mtu == 1280);
         pair.server.apply(now, Input::Icmp(&error), &mut Recorder::default()).unwrap();
         assert_eq!(
             pair.server_info(local).expect("the connection must exist").mss,

@@ -46,7 +46,7 @@ impl ShardTrio {
             .iter()
             .enumerate()
             .map(|(number, packet)| {
-                let find = |segment| self.packets.find_plain(&segment);
+                let find = |segment| self.packets.connections().find_plain(&segment);
                 // Omit some hints, and make others wrong.
                 let slot = match self.steps + number as u64 {
                     n if n.is_multiple_of(7) => NO_SLOT,

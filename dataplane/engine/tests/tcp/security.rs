@@ -189,7 +189,7 @@ fn exhausted_scoreboard_does_not_stall_any_connection() {
     assert!(peer.shard.stats().scoreboard_exhausted > 0);
     // All connections have data in flight. Entries freed by an ACK go to the connection that has waited longest.
     let in_flight = |peer: &Peer| -> Vec<u32> {
-        peer.shard.connections(0).map(|info| info.in_flight).collect()
+        peer.shard.connections().list(0).map(|info| info.in_flight).collect()
     };
     assert!(in_flight(&peer).iter().all(|bytes| *bytes > 0), "{:?}", in_flight(&peer));
     peer.local.port = 50_000;
@@ -230,7 +230,8 @@ fn one_bulk_stream_does_not_starve_the_others() {
         .collect();
     let replies = peer.deliver(&acks);
     assert_eq!(replies.len(), 32, "a step must use exactly its packet budget");
-    let sent: Vec<u64> = peer.shard.connections(0).map(|info| u64::from(info.in_flight)).collect();
+    let sent: Vec<u64> =
+        peer.shard.connections().list(0).map(|info| u64::from(info.in_flight)).collect();
     assert_eq!(sent, [8000; 4]);
     assert_eq!(
         peer.shard.next_deadline(),

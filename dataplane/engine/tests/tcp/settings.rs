@@ -45,7 +45,7 @@ fn user_timeout_aborts_unacknowledged_connection() {
     local_shard.flush(&mut out);
     let start = local_shard.now();
     while let Some(deadline) = local_shard.next_deadline()
-        && local_shard.connection_info(id).is_some()
+        && local_shard.connections().info(id).is_some()
     {
         local_shard.step(deadline, &[], &mut out);
     }

@@ -147,7 +147,7 @@ impl Node {
                 )
                 .unwrap();
         }
-        self.acceptor.set_ticket_keys(group, shard.ticket_keys());
+        self.acceptor.set_ticket_keys(group, shard.tls().ticket_keys());
     }
 
     fn with_keys(self, keys: &[u8]) -> Node {

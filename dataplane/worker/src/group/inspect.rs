@@ -116,7 +116,7 @@ impl<N: Nic> Group<N> {
         let accepting = syns.iter().filter(|syn| syn.is_reply).map(|syn| syn.flow.remote);
         self.monitor.findings.record_clients(&accepting.collect());
 
-        let pools = self.shards().take(1).flat_map(Shard::backends);
+        let pools = self.shards().take(1).flat_map(|shard| shard.pools().backends());
         TrafficSample { syns, backends: pools.map(Iterator::collect).collect() }
     }
 
@@ -186,7 +186,7 @@ impl<N: Nic> Group<N> {
         let mut all = Vec::new();
         for slot in shards.slots.iter().filter(|_| self.replica.ownership.serves()) {
             let now = shards.time_of(slot, now_us, true);
-            let latest = [slot.shard.unanswered_transparent(), slot.tracker.unanswered];
+            let latest = [slot.shard.pools().unanswered_transparent(), slot.tracker.unanswered];
             for (flow, at) in latest.into_iter().flatten() {
                 let age_us = now.since_us(at);
                 all.push(Unanswered { client: flow.local.addr, backend: flow.remote, age_us });
@@ -211,19 +211,19 @@ impl<N: Nic> Group<N> {
         let mut connections = Vec::new();
         let mut scanned = 0;
         let mut next = cursor;
-        for connection in slot.shard.connections(cursor.from).take(CONNECTIONS_PER_CHUNK) {
+        for connection in slot.shard.connections().list(cursor.from).take(CONNECTIONS_PER_CHUNK) {
             scanned += 1;
             next.from = connection.id + 1;
             // A connection to a backend is listed as part of its client's entry.
-            if !slot.shard.is_backend_leg(ConnectionId(connection.id)) {
+            if !slot.shard.connections().is_backend_leg(ConnectionId(connection.id)) {
                 connections.push((slot.index, listed_connection(&slot.shard, connection, lag_us)));
             }
         }
 
         if scanned < CONNECTIONS_PER_CHUNK {
-            next = match slot.shard.has_forwarded() {
-                true => ListCursor { from: 0, forwarded: true, ..cursor },
-                false => ListCursor { shard: cursor.shard + 1, ..ListCursor::default() },
+            next = match slot.shard.forwarded().is_empty() {
+                true => ListCursor { shard: cursor.shard + 1, ..ListCursor::default() },
+                false => ListCursor { from: 0, forwarded: true, ..cursor },
             };
         }
         let next = Some(next).filter(|next| next.shard < self.replica.shards.slots.len());
@@ -233,7 +233,7 @@ impl<N: Nic> Group<N> {
 
 fn shard_summary<F>(slot: &Slot<F>) -> ShardSummary {
     let shard = &slot.shard;
-    let pool_indices = || (0..).zip(shard.pools()).map(|(index, _)| index);
+    let pool_indices = || (0..).zip(shard.pools().counts()).map(|(index, _)| index);
     ShardSummary {
         index: slot.index,
         digest: shard.digest(),
@@ -242,20 +242,29 @@ fn shard_summary<F>(slot: &Slot<F>) -> ShardSummary {
         counters: shard.stats().clone(),
         memory: shard.memory(),
         services: services(slot),
-        pools: shard.pools().zip(shard.backends().map(Iterator::collect)).collect(),
-        replay_causes: pool_indices().map(|pool| shard.replay_causes(pool).collect()).collect(),
-        writers: pool_indices().map(|pool| shard.writer_of(pool)).collect(),
+        pools: shard
+            .pools()
+            .counts()
+            .zip(shard.pools().backends().map(Iterator::collect))
+            .collect(),
+        replay_causes: pool_indices()
+            .map(|pool| shard.pools().replay_causes(pool).collect())
+            .collect(),
+        writers: pool_indices().map(|pool| shard.pools().writer_of(pool)).collect(),
         standbys: pool_indices()
-            .map(|pool| (shard.standby_counts(pool), shard.staleness(pool).collect()))
+            .map(|pool| {
+                (shard.pools().standby_counts(pool), shard.pools().staleness(pool).collect())
+            })
             .collect(),
         removed: removed_backends(shard),
-        tls: *shard.tls_counts(),
-        handshakes_in_progress: shard.handshakes_in_progress(),
+        tls: *shard.tls().counts(),
+        handshakes_in_progress: shard.tls().handshakes_in_progress(),
     }
 }
 
 fn removed_backends(shard: &Shard) -> Vec<RemovedSummary> {
     shard
+        .pools()
         .removed_backends()
         .filter(|(removed, connections)| *connections > 0 || removed.is_direct)
         .map(|(removed, connections)| RemovedSummary {
@@ -267,7 +276,7 @@ fn removed_backends(shard: &Shard) -> Vec<RemovedSummary> {
 }
 
 fn removed_name(shard: &Shard, indices: (u16, u16)) -> Option<String> {
-    Some(shard.removed_backend(indices)?.config.name.clone())
+    Some(shard.pools().removed_backend(indices)?.config.name.clone())
 }
 
 fn services<F>(slot: &Slot<F>) -> Vec<ServiceSummary> {
@@ -290,21 +299,21 @@ fn listed_connection(shard: &Shard, client: ConnectionInfo, lag_us: u64) -> List
         ..info
     };
 
-    let backend_index = shard.backend_indices(id);
-    let standby = shard.standby_of(id);
+    let backend_index = shard.connections().backend_indices(id);
+    let standby = shard.connections().standby_of(id);
     let standby_index = backend_index.map(|(pool, _)| pool).zip(standby);
     ListedConnection {
         client: adjust_for_lag(client),
-        original_client: shard.client_behind(id),
-        backend: shard.backend_leg(id).map(adjust_for_lag),
+        original_client: shard.connections().client_behind(id),
+        backend: shard.connections().backend_leg(id).map(adjust_for_lag),
         backend_index,
         removed_backend: backend_index.and_then(|indices| removed_name(shard, indices)),
-        coverage: shard.coverage(id),
-        replay_cause: shard.replay_cause(id),
-        protection: shard.protection(id),
+        coverage: shard.connections().coverage(id),
+        replay_cause: shard.connections().replay_cause(id),
+        protection: shard.connections().protection(id),
         standby,
         removed_standby: standby_index.and_then(|indices| removed_name(shard, indices)),
-        tls: shard.tls_details(id).cloned(),
+        tls: shard.tls().details(id).cloned(),
     }
 }
 

@@ -148,7 +148,7 @@ impl<N: Nic> Group<N> {
 
     fn scan_backends(&mut self, now_us: u64, io: &mut Io<N>) {
         // All shards have the same backends, so the first shard is sufficient.
-        let backends = self.shards().take(1).flat_map(|shard| shard.backends().flatten());
+        let backends = self.shards().take(1).flat_map(|shard| shard.pools().backends().flatten());
         io.resolve_backends(now_us, backends.filter_map(|backend| backend.addr));
         self.monitor.sync_shards(now_us, &mut self.replica, io);
 

@@ -3,7 +3,7 @@
 use arrayvec::ArrayVec;
 use contract::Path;
 use engine::addr::Addr;
-use engine::shard::{Place, Shard};
+use engine::shard::{Place, Shard, prefetch_connections};
 use engine::wire::ethernet;
 use engine::wire::plain::Plain;
 
@@ -68,7 +68,12 @@ impl<N: Nic> Group<N> {
             !buffers && self.replica.ownership.serves() && !self.replica.stops_pools();
         let mode = RxMode { buffers, common_case };
         if common_case
-            && self.replica.shards.slots.first().is_some_and(|slot| slot.shard.is_large())
+            && self
+                .replica
+                .shards
+                .slots
+                .first()
+                .is_some_and(|slot| slot.shard.connections().is_large())
         {
             self.prefetch_connections(frames);
         }
@@ -165,10 +170,13 @@ impl<N: Nic> Group<N> {
             if let Some(segment) = Plain::read(packet)
                 && let Some(slot) = shards.slot(shards.of_hash(segment.hash()))
             {
-                lookups.push((&slot.shard, slot.shard.seek(&segment, N::Frame::prefetch)));
+                lookups.push((
+                    &slot.shard,
+                    slot.shard.connections().seek(&segment, N::Frame::prefetch),
+                ));
             }
         }
-        Shard::fetch_all(lookups.iter().copied(), N::Frame::prefetch);
+        prefetch_connections(lookups.iter().copied(), N::Frame::prefetch);
     }
 
     /// Processes a burst while there are forwarded connections, whose common-case segments are sent
@@ -219,9 +227,9 @@ impl<N: Nic> Group<N> {
             return Some(frame);
         };
         let shards = &replica.shards;
-        let found = shards
-            .index_of(shards.of_hash(segment.hash()))
-            .and_then(|index| Some((index, shards.slots.get(index)?.shard.find_plain(&segment)?)));
+        let found = shards.index_of(shards.of_hash(segment.hash())).and_then(|index| {
+            Some((index, shards.slots.get(index)?.shard.connections().find_plain(&segment)?))
+        });
         let Some((index, connection)) = found else { return Some(frame) };
 
         let end = ethernet::HEADER_LEN + segment.packet.len();

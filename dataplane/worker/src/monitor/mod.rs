@@ -212,7 +212,7 @@ impl<F: Frame> Monitor<F> {
 
     /// Directs the checks to the backend addresses that `shard` uses.
     fn adopt_addresses(&mut self, now_us: u64, shard: &Shard) {
-        self.findings.update_addresses(|pool| shard.backends_of(pool));
+        self.findings.update_addresses(|pool| shard.pools().backends_of(pool));
         if let Some(checker) = &mut self.checker {
             checker.prober.check_new_addresses(now_us);
         }
@@ -229,7 +229,7 @@ impl<F: Frame> Monitor<F> {
     ) {
         let Some(Checker { prober, .. }) = &mut self.checker else { return };
         prober.take_first_results(|pool, backend, fault| {
-            let counts = shard.backends_of(pool).nth(backend.into());
+            let counts = shard.pools().backends_of(pool).nth(backend.into());
             let is_down = counts.is_some_and(|counts| counts.down);
             if is_down
                 && is_serving
@@ -252,7 +252,7 @@ impl<F: Frame> Monitor<F> {
         replica: &Replica<N>,
     ) -> impl Iterator<Item = Finding> {
         let is_down = |pool, backend| {
-            Some(replica.shards.slots.first()?.shard.backends_of(pool).nth(backend)?.down)
+            Some(replica.shards.slots.first()?.shard.pools().backends_of(pool).nth(backend)?.down)
         };
         let checker = self.checker.iter().filter(|_| replica.upcoming_checks().is_none());
         checker.flat_map(move |checker| checker.prober.findings(now_us, is_down))

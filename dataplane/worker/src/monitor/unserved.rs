@@ -165,7 +165,7 @@ fn for_each_counter<F>(slot: &Slot<F>, mut visit: impl FnMut(Cause, u64)) {
         visit(cause(Limit::TlsHandshakes), evictions.tls_overload);
     }
 
-    for (index, counts) in (0..=u16::MAX).zip(slot.shard.pools()) {
+    for (index, counts) in (0..=u16::MAX).zip(slot.shard.pools().counts()) {
         visit(Cause::NoBackend { pool: index }, counts.no_backend);
         visit(Cause::Limit { limit: Limit::SourcePorts, index }, counts.no_port);
         visit(Cause::Limit { limit: Limit::Queue, index }, counts.queue_timeouts);

@@ -140,7 +140,7 @@ impl<N: Nic> Replica<N> {
             if self.shards.slots[index].settings == settings.number {
                 continue;
             }
-            let had_clients = self.shards.slots[index].shard.has_sticky_clients();
+            let had_clients = self.shards.slots[index].shard.pools().has_sticky_clients();
             let on_backups = pools_on_backups(&self.shards.slots[index].shard);
             if !self.log_and_step(index, now, settings.as_input(&unchecked), io) {
                 return false;

@@ -44,7 +44,10 @@ fn fill_buffer(world: &mut World, port: u16) {
     world.run_for(100);
 
     let flow = Flow { local: Endpoint::new(TEST_HOST, port), remote: Endpoint::new(VIP, 9) };
-    let standing = shard(world).standing(&Flow { local: flow.remote, remote: flow.local }).unwrap();
+    let standing = shard(world)
+        .connections()
+        .state_of(&Flow { local: flow.remote, remote: flow.local })
+        .unwrap();
     for index in 0..22_u32 {
         let numbers = (standing.rcv_nxt + (1 + index * 1400), standing.snd_nxt);
         world.inject_packet(0, &packet(flow, Flags::ACK, numbers, &[7; 1400]));

@@ -214,7 +214,10 @@ fn states_during_reload(world: &mut World, hosts: &[u8]) -> Vec<Vec<(u8, bool)>>
         world.run_for(50);
         let shard = world.nodes[0].workers[0].groups()[0].shards().next().unwrap();
         states.push(Vec::from_iter(
-            shard.backends_of(0).map(|counts| (counts.addr.unwrap().octets()[15], counts.down)),
+            shard
+                .pools()
+                .backends_of(0)
+                .map(|counts| (counts.addr.unwrap().octets()[15], counts.down)),
         ));
     }
     states.dedup();

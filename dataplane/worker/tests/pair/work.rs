@@ -19,7 +19,7 @@ fn shards(world: &World, node: usize) -> impl Iterator<Item = &Shard> {
 fn send(world: &mut World, port: u16, offset: u32, data: &[u8]) {
     let (local, remote) = (Endpoint::new(TEST_HOST, port), Endpoint::new(VIP, 80));
     let standing = shards(world, 0)
-        .find_map(|it| it.standing(&Flow { local: remote, remote: local }))
+        .find_map(|it| it.connections().state_of(&Flow { local: remote, remote: local }))
         .unwrap();
     let numbers = (standing.rcv_nxt + offset, standing.snd_nxt);
     world.inject_packet(0, &packet(Flow { local, remote }, Flags::ACK, numbers, data));

@@ -194,7 +194,10 @@ impl World {
 
     fn icmp_error(&mut self, action: &Action) {
         let error = &self.peer(action).icmp(action);
-        assert_eq!(self.shard.accepts_error(error), self.twin.accepts_error(error));
+        assert_eq!(
+            self.shard.connections().accepts_error(error),
+            self.twin.connections().accepts_error(error)
+        );
         let (mut sent, mut counted) = (Recorder::default(), CountingEgress::default());
         self.shard.apply(self.now, Input::Icmp(error), &mut sent).expect(VALID);
         self.twin.apply(self.now, Input::Icmp(error), &mut counted).expect(VALID);

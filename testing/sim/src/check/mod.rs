@@ -65,9 +65,9 @@ impl Promise {
     #[must_use]
     pub fn is_kept_by(&self, shard: &Shard) -> Option<bool> {
         // The only state of a forwarded connection is the choice of backend.
-        let decided = shard.return_flow(&self.flow).map(|_| true);
+        let decided = shard.forwarded().return_flow(&self.flow).map(|_| true);
         decided.or_else(|| {
-            let state = shard.standing(&self.flow)?;
+            let state = shard.connections().state_of(&self.flow)?;
             let has_received = self.ack.is_none_or(|ack| state.rcv_nxt.ge(ack));
             Some(has_received && self.end.is_none_or(|end| state.snd_nxt.ge(end)))
         })

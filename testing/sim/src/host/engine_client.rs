@@ -205,7 +205,7 @@ impl EngineHost {
 
     /// Returns the local port and state of each connection.
     pub fn states(&self) -> impl Iterator<Item = (u16, State)> {
-        self.shard.states().map(|(flow, state)| (flow.local.port, state))
+        self.shard.connections().states().map(|(flow, state)| (flow.local.port, state))
     }
 
     /// Describes any resources that remain allocated after all connections have closed.
@@ -219,7 +219,7 @@ impl EngineHost {
     pub fn describe(&self, job: usize) -> String {
         let Some(entry) = self.jobs.get(job) else { return String::new() };
         let id = entry.id.0;
-        let info = self.shard.connections(id).find(|info| info.id == id);
+        let info = self.shard.connections().list(id).find(|info| info.id == id);
         info.map_or("no connection".to_owned(), |info| format!("{info:?}"))
     }
 }

@@ -69,9 +69,9 @@ impl Kernel {
         }
         let mut connections = 0;
         for shard in shards {
-            for id in 0..shard.forwarded_entries().0 as u32 {
-                let Some(connection) = shard.forwarded(id) else { continue };
-                let total = shard.forwarded_total(id);
+            for id in 0..shard.forwarded().entries().0 as u32 {
+                let Some(connection) = shard.forwarded().get(id) else { continue };
+                let total = shard.forwarded().total(id);
                 // A terminated connection stays in its shard only to be reset.
                 let is_aborted = connection.is_closed() && total.why == Why::Ordered;
                 connections += usize::from(!is_aborted);

@@ -291,8 +291,8 @@ impl Process {
     /// Records the weight that a backend of the first pool has in the first group, as the admin API does.
     pub fn record_weight(&self, backend: u16) {
         let command = self.shards_of(0).next().and_then(|shard| {
-            let counts = shard.backends_of(0).nth(backend.into())?;
-            worker::command_for(&shard.pool_settings()[0], backend, &counts)
+            let counts = shard.pools().backends_of(0).nth(backend.into())?;
+            worker::command_for(&shard.pools().settings()[0], backend, &counts)
         });
         if let Some(command) = command {
             self.request(move |node, _| node.give(0, command));

@@ -153,7 +153,9 @@ impl World {
             self.coverage.count("promises", "made on a closed connection");
             return Ok(());
         }
-        let state = other.takeover_shards(group).find_map(|shard| shard.standing(&promise.flow));
+        let state = other
+            .takeover_shards(group)
+            .find_map(|shard| shard.connections().state_of(&promise.flow));
         Err(format!("a crash now would break {promise:?}: the other node has {state:?}"))
     }
 
@@ -181,7 +183,7 @@ impl World {
             Role::Primary(GateMode::Confirmed) => PRIMARY_TRANSITIONS,
             Role::Primary(GateMode::Open) => LONE_PRIMARY_TRANSITIONS,
         };
-        let states = process.shards_of(group).flat_map(|shard| shard.states());
+        let states = process.shards_of(group).flat_map(|shard| shard.connections().states());
         seen.states.sample(kind, "LISTEN", states, &self.coverage);
     }
 }

@@ -93,7 +93,7 @@ impl World {
             .iter()
             .zip(&self.vanished)
             .filter(|(host, gone)| host.uses_engine() && !**gone);
-        shards.any(|shard| shard.memory().connections > 0 || shard.has_forwarded())
+        shards.any(|shard| shard.memory().connections > 0 || !shard.forwarded().is_empty())
             || hosts.any(|(host, _)| !host.states().is_empty())
     }
 

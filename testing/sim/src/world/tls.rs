@@ -83,7 +83,7 @@ impl World {
         if self.may_interrupt_handshake(job)
             && self.reported.has_promotion_after(job.times.started_ns)
             || self.may_exhaust_memory()
-                && shards.any(|shard| shard.tls_counts().failures().any(is_counted))
+                && shards.any(|shard| shard.tls().counts().failures().any(is_counted))
         {
             return Ok(());
         }
@@ -107,7 +107,7 @@ impl World {
             }
         }
         for process in self.nodes.iter().flat_map(|node| &node.process).filter(|it| it.serves(0)) {
-            for counts in process.shards().map(|shard| shard.tls_counts()) {
+            for counts in process.shards().map(|shard| shard.tls().counts()) {
                 self.coverage.add("TLS", "key updates", counts.key_updates);
                 for (failure, count) in counts.failures().filter(|(_, count)| *count > 0) {
                     self.coverage.add("TLS failures", failure.name(), count);

@@ -3,7 +3,6 @@
 
 use contract::Role;
 use controlplane::{Event, RoleCommandError};
-use engine::shard::Shard;
 
 use super::record::Impact;
 use super::{CheckResult, World};
@@ -92,12 +91,16 @@ impl World {
         }
 
         let machine = &self.plan.machines[index];
-        let flows = || new.shards().flat_map(Shard::states).map(|(flow, _)| flow);
+        let flows =
+            || new.shards().flat_map(|shard| shard.connections().states()).map(|(flow, _)| flow);
         let is_backend = |addr| self.plan.backend_addresses().any(|ip| addr == ip.into());
         let facts = [
             ("an upgrade by snapshot", old.log_version < new.log_version),
             ("a rollback by snapshot", old.log_version > new.log_version),
-            ("forwarded connections changed the release", new.shards().any(Shard::has_forwarded)),
+            (
+                "forwarded connections changed the release",
+                new.shards().any(|shard| !shard.forwarded().is_empty()),
+            ),
             (
                 "relayed connections changed the release",
                 flows().any(|flow| is_backend(flow.remote.addr)),

@@ -196,7 +196,7 @@ proptest! {
         };
         let bytes = peer_segment.to_bytes();
         let mut segments = [verified(&bytes)];
-        prop_assert!(!fixture.shard.look_up(&mut segments));
+        prop_assert!(!fixture.shard.connections().look_up(&mut segments));
         let guard = Guard::new(&config(), 1);
         let verdict = guard.screen_known(&fixture.shard, fixture.now(), &segments[0], true);
         prop_assert!(!matches!(verdict, Verdict::Answer(_)));
@@ -224,7 +224,7 @@ fn forged_segments_are_dropped_and_genuine_ones_logged() {
         let (port, payload) = (fixture.port, payload.to_vec());
         let bytes = PeerSegment { port, flags, seq, ack, timestamp: None, payload }.to_bytes();
         let mut segments = [verified(&bytes)];
-        assert!(!fixture.shard.look_up(&mut segments));
+        assert!(!fixture.shard.connections().look_up(&mut segments));
         guard.screen_known(&fixture.shard, now, &segments[0], first)
     };
     let (log, drop) = (Verdict::Log, Verdict::Drop);

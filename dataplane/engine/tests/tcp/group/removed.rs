@@ -30,8 +30,7 @@ fn connected(mode: PoolMode) -> (Rig, SettingsBuilder) {
 
 fn report_for_all(rig: &mut Rig, change: ForwardChange) {
     rig.apply(|shard, now, _| {
-        let changes: Vec<_> =
-            shard.forwarded_connections(0).map(|info| (info.id, change)).collect();
+        let changes: Vec<_> = shard.forwarded().list(0).map(|info| (info.id, change)).collect();
         shard.apply(now, Input::ForwardChanges(&changes), &mut Recorder::default()).unwrap();
     });
 }
@@ -50,7 +49,8 @@ fn replace_pool(rig: &mut Rig) {
 
 fn disable_removed(rig: &mut Rig, name: &str) {
     rig.apply(|shard, now, out| {
-        let found = shard.removed_backends().find(|(removed, _)| removed.config.name == name);
+        let found =
+            shard.pools().removed_backends().find(|(removed, _)| removed.config.name == name);
         if let Some((pool, backend)) = found.map(|(removed, _)| removed.indices) {
             let command =
                 BackendUpdate { pool, backend, change: BackendChange::Weight(0), ends: true };
@@ -62,8 +62,9 @@ fn disable_removed(rig: &mut Rig, name: &str) {
 /// Removes the terminated forwarded connections, as the primary does once it has reset them.
 fn end_aborted(rig: &mut Rig) {
     rig.apply(|shard, now, _| {
-        let (entries, _) = shard.forwarded_entries();
-        let is_aborted = |id: &u32| shard.forwarded_view(*id).is_some_and(|view| view.is_aborted());
+        let (entries, _) = shard.forwarded().entries();
+        let is_aborted =
+            |id: &u32| shard.forwarded().connection(*id).is_some_and(|view| view.is_aborted());
         let aborted: Vec<u32> = (0..entries as u32).filter(is_aborted).collect();
         let ended = Vec::from_iter(aborted.into_iter().map(|id| (id, ForwardChange::Ended)));
         shard.apply(now, Input::ForwardChanges(&ended), &mut Recorder::default()).unwrap();
@@ -74,7 +75,7 @@ fn end_aborted(rig: &mut Rig) {
 fn removed(rig: &mut Rig) -> String {
     let mut sums = BTreeMap::new();
     for shard in rig.primaries() {
-        for (removed, connections) in shard.removed_backends() {
+        for (removed, connections) in shard.pools().removed_backends() {
             let label = format!("{}/{}", removed.pool_name, removed.config.name);
             *sums.entry(label).or_insert(0) += connections;
         }
@@ -85,7 +86,7 @@ fn removed(rig: &mut Rig) -> String {
 fn configured(rig: &mut Rig) -> Vec<u32> {
     let mut sums = vec![0; rig.config.pools[0].backends.len()];
     for shard in rig.primaries() {
-        for (sum, backend) in sums.iter_mut().zip(shard.backends_of(0)) {
+        for (sum, backend) in sums.iter_mut().zip(shard.pools().backends_of(0)) {
             *sum += backend.connections;
         }
     }
@@ -151,7 +152,7 @@ fn pool_returns_with_its_connections_and_the_same_weights_in_all_shards() {
         rig.reload();
         assert_eq!(configured(&mut rig), [2, 0, 2]);
         assert_eq!(removed(&mut rig), "");
-        assert!(rig.primaries().all(|shard| shard.is_available(0, 1)));
+        assert!(rig.primaries().all(|shard| shard.pools().is_available(0, 1)));
     }
 }
 

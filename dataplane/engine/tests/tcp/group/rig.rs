@@ -102,7 +102,7 @@ impl Rig {
     pub fn elapse(&mut self, duration_us: u64) {
         self.now = self.now.plus_us(duration_us);
         self.apply(|shard, now, _| {
-            let expired: Vec<_> = shard.expired_clients(now).collect();
+            let expired: Vec<_> = shard.pools().expired_clients(now).collect();
             shard.apply(now, Input::ExpireClients(&expired), &mut Recorder::default()).unwrap();
         });
 
@@ -180,7 +180,7 @@ impl Rig {
     }
 
     fn established(&self, local: Endpoint) -> impl Iterator<Item = ConnectionId> {
-        let all = self.endpoints.connections(0);
+        let all = self.endpoints.connections().list(0);
         all.filter(move |it| it.flow.local == local && it.state == State::Established)
             .map(|it| ConnectionId(it.id))
     }
@@ -208,8 +208,9 @@ impl Rig {
 
     /// Returns the number of connections that each of three backends has, including half-open ones.
     pub fn spread(&self) -> [usize; 3] {
-        let count =
-            |addr| self.endpoints.connections(0).filter(|it| it.flow.local.addr == addr).count();
+        let count = |addr| {
+            self.endpoints.connections().list(0).filter(|it| it.flow.local.addr == addr).count()
+        };
         [0, 1, 2].map(|backend| count(backend_addr(backend).into()))
     }
 
@@ -240,7 +241,7 @@ impl Rig {
             let index = usize::from(shard_of(flow_hash(&segments[0].flow), SHARDS));
             let (primary, guard) = (&self.shards[index][0], &mut self.guards[index]);
             guard.stepped();
-            if !(self.is_guarded && primary.look_up(&mut segments))
+            if !(self.is_guarded && primary.connections().look_up(&mut segments))
                 || guard.screen(primary, self.now, &segments[0], &mut [0; MAX_ANSWER_LEN])
                     == Verdict::Log
             {
@@ -257,7 +258,7 @@ impl Rig {
                 });
                 busy = true;
             }
-            for pool in Vec::from_iter(self.shards[index][0].unrecorded_pools()) {
+            for pool in Vec::from_iter(self.shards[index][0].pools().unrecorded()) {
                 if !self.withholds_record {
                     self.input(index, |shard, now, out| {
                         shard.apply(now, Input::ConfirmRecord(pool), out).unwrap()
@@ -282,7 +283,7 @@ impl Rig {
 
     /// Returns the source addresses of the backends' connections, in ascending order.
     pub fn sources(&self) -> Vec<Addr> {
-        let flows = self.endpoints.connections(0).map(|connection| connection.flow);
+        let flows = self.endpoints.connections().list(0).map(|connection| connection.flow);
         let mut sources: Vec<_> =
             flows.filter(|flow| flow.local.port == BACK).map(|flow| flow.remote.addr).collect();
         sources.sort_unstable();

@@ -34,7 +34,7 @@ fn round(rig: &mut Rig) -> Vec<u16> {
 }
 
 fn known_clients(rig: &mut Rig) -> BTreeSet<Addr> {
-    let entries = rig.primaries().flat_map(|shard| shard.sticky_clients(0)).flatten();
+    let entries = rig.primaries().flat_map(|shard| shard.pools().sticky_clients(0)).flatten();
     entries.map(|client| client.addr).collect()
 }
 
@@ -192,7 +192,7 @@ fn disabled_backend_loses_a_client_whose_other_shards_are_still_connected() {
     // The command has not reached the shard with the first connection yet.
     let order =
         BackendUpdate { pool: 0, backend: first, change: BackendChange::Disabled, ends: true };
-    let is_busy = |shard: &Shard| shard.sticky_clients(0).flatten().count() > 0;
+    let is_busy = |shard: &Shard| shard.pools().sticky_clients(0).flatten().count() > 0;
     let busy = rig.primaries().position(|shard| is_busy(shard)).unwrap();
     for index in (0..SHARDS.into()).filter(|index| *index != busy) {
         rig.input(index, |shard, now, out| shard.apply(now, Input::Command(&order), out).unwrap());

@@ -141,7 +141,7 @@ fn buffers_shrink_when_a_fast_client_slows_down() {
         pause_readers(&mut net, SECOND_US);
         net.run(SECOND_US);
     }
-    let unread: u64 = net.relay.connections(0).map(|leg| leg.recv_queue).sum();
+    let unread: u64 = net.relay.connections().list(0).map(|leg| leg.recv_queue).sum();
     assert!(unread < 96 * KB, "{unread} B");
 }
 

@@ -7,7 +7,7 @@ use super::net::{BACK, Exchange, Net, relay_config};
 
 /// Returns the number of connections opened to each backend.
 fn opened(net: &Net) -> Vec<u64> {
-    net.relay.backends().flatten().map(|backend| backend.opened).collect()
+    net.relay.pools().backends().flatten().map(|backend| backend.opened).collect()
 }
 
 fn run_exchanges(net: &mut Net, count: usize) {
@@ -43,7 +43,7 @@ fn disabling_backend_resets_both_legs() {
     let reset = |exchange: &&usize| net.clients[**exchange].received < MB;
     assert_eq!(exchanges.iter().filter(reset).count(), 2);
     let left: Vec<u32> =
-        net.relay.backends().flatten().map(|backend| backend.connections).collect();
+        net.relay.pools().backends().flatten().map(|backend| backend.connections).collect();
     assert_eq!(left, [0, 0]);
     net.assert_empty();
 }
@@ -65,7 +65,7 @@ fn backend_that_is_down_gets_no_clients_until_it_is_up() {
     let refused = net.begin(Exchange::new(1000, 1000));
     net.run(1_000_000);
     assert_eq!(net.clients[refused].received, 0);
-    assert_eq!(net.relay.pools().map(|pool| pool.no_backend).sum::<u64>(), 1);
+    assert_eq!(net.relay.pools().counts().map(|pool| pool.no_backend).sum::<u64>(), 1);
     net.assert_empty();
 }
 

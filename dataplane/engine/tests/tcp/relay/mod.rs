@@ -32,7 +32,7 @@ fn bad_link() -> Quality {
 /// Runs until all exchanges are complete, and panics if that takes longer than `limit_us`.
 fn finish(net: &mut Net, limit_us: u64) {
     let done = net.run_until(limit_us, Net::all_complete);
-    let left: Vec<_> = net.relay.connections(0).collect();
+    let left: Vec<_> = net.relay.connections().list(0).collect();
     assert!(done, "{:?} {:?} {left:#?}", net.clients, net.backend_side(0));
 }
 
@@ -124,7 +124,7 @@ fn pools_may_change_while_connections_use_them() {
     net.reload(config);
     (0..5).for_each(|_| assert!(net.begin(Exchange { up: 10, ..Exchange::default() }) > 0));
     finish(&mut net, 10_000_000);
-    assert_eq!(net.relay.pools().map(|counts| counts.opened).collect::<Vec<_>>(), [6, 0]);
+    assert_eq!(net.relay.pools().counts().map(|counts| counts.opened).collect::<Vec<_>>(), [6, 0]);
     net.assert_empty();
 }
 
@@ -159,7 +159,7 @@ fn a_thousand_connections_share_64_ports() {
     for _ in 0..1000 {
         net.begin(Exchange { client_waits: true, ..Exchange::new(10, 10) });
         net.run(1_000);
-        for info in net.relay.connections(0) {
+        for info in net.relay.connections().list(0) {
             if info.flow.remote.port == net::BACK {
                 assert_eq!(shard_of(flow_hash(&info.flow), 1024), 0, "{:?}", info.flow);
                 *ports.entry(info.flow.local.port).or_insert(0) += 1;
@@ -237,7 +237,7 @@ fn slow_reader_applies_backpressure_to_writer() {
         net.begin(Exchange { down: 8 * MB, client_reads_at: reads_at, ..Exchange::default() });
         net.run(reads_at - net.now_us - 1);
         let held: Vec<u64> =
-            net.relay.connections(0).map(|info| info.recv_queue + info.send_queue).collect();
+            net.relay.connections().list(0).map(|info| info.recv_queue + info.send_queue).collect();
         assert!(expected.contains(&held.iter().sum()), "{held:?}");
         assert!(held.iter().all(|&bytes| bytes <= MB + MB / 4), "{held:?}");
         assert!(net.clients[0].sent < 6 * MB, "{:?}", net.clients[0]);
@@ -259,7 +259,7 @@ fn client_is_admitted_only_if_both_legs_fit() {
     let mut net = Net::perfect(config);
     net.begin_many(20, Exchange { client_waits: true, ..Exchange::new(10, 10) });
     finish(&mut net, 100_000_000);
-    assert_eq!(net.relay.pools().next().map(|counts| counts.no_port), Some(0));
+    assert_eq!(net.relay.pools().counts().next().map(|counts| counts.no_port), Some(0));
     net.assert_empty();
 }
 

@@ -205,7 +205,7 @@ impl Net {
 
     /// Returns the counters of the first pool.
     pub fn counts(&self) -> PoolCounts {
-        self.relay.pools().next().expect("the pool must exist")
+        self.relay.pools().counts().next().expect("the pool must exist")
     }
 
     fn now(&self) -> Instant {
@@ -325,7 +325,7 @@ impl Net {
         let mut responses = Recorder::default();
         packets.retain(|packet| {
             let mut segments = [parse(packet)];
-            if !self.relay.look_up(&mut segments) {
+            if !self.relay.connections().look_up(&mut segments) {
                 return true;
             }
             let mut out = [0; MAX_ANSWER_LEN];
@@ -532,7 +532,7 @@ impl Net {
     /// Runs until all timers have expired, and asserts that no connection state remains.
     pub fn assert_empty(&mut self) {
         self.run(200_000_000);
-        let left: Vec<_> = self.relay.connections(0).collect();
+        let left: Vec<_> = self.relay.connections().list(0).collect();
         assert!(left.is_empty(), "{left:#?}");
         assert_eq!(self.relay.check(), Ok(()));
         let memory = self.relay.memory();

@@ -14,7 +14,7 @@ fn begin(net: &mut Net, count: usize) {
 
 /// Returns the number of connections opened to each backend of each pool.
 fn opened(net: &Net) -> Vec<Vec<u64>> {
-    net.relay.backends().map(|pool| pool.map(|backend| backend.opened).collect()).collect()
+    net.relay.pools().backends().map(|pool| pool.map(|backend| backend.opened).collect()).collect()
 }
 
 #[test]

@@ -13,7 +13,7 @@ fn short() -> Exchange {
 }
 
 fn connections(net: &Net) -> Vec<u32> {
-    net.relay.backends().flatten().map(|backend| backend.connections).collect()
+    net.relay.pools().backends().flatten().map(|backend| backend.connections).collect()
 }
 
 /// Returns a configuration with one shard and one backend that accepts at most `max` connections.
@@ -104,8 +104,8 @@ fn incoming_proxy_header_is_passed_to_backend() {
     let silent = net.begin(short());
     net.run(20_000);
     let proxied_clients = |net: &Net| {
-        let ids = net.relay.connections(0).map(|connection| connection.id);
-        ids.filter_map(|id| net.relay.client_behind(ConnectionId(id)))
+        let ids = net.relay.connections().list(0).map(|connection| connection.id);
+        ids.filter_map(|id| net.relay.connections().client_behind(ConnectionId(id)))
             .map(|client| client.to_string())
             .collect()
     };

@@ -50,7 +50,7 @@ fn response_to_half_closed_client_may_take_minutes() {
         };
         net.begin(exchange);
         net.run(reads_at - net.now_us - 1);
-        assert_eq!(net.relay.connections(0).count(), 2);
+        assert_eq!(net.relay.connections().list(0).count(), 2);
         finish(&mut net, 10_000_000);
         net.assert_empty();
     }
@@ -67,7 +67,7 @@ fn acknowledged_data_is_delivered_after_client_is_gone() {
         net.begin(Exchange { up: 400_000, backend_reads_at: reads_at, ..Exchange::default() });
         net.run(reads_at - net.now_us - 1);
         assert_eq!(net.clients[0].end, Some(End::Closed), "{:?}", net.clients[0]);
-        let legs: Vec<_> = net.relay.connections(0).collect();
+        let legs: Vec<_> = net.relay.connections().list(0).collect();
         assert_eq!(legs.len(), 1, "the client leg must be gone: {legs:#?}");
         assert!(legs[0].send_queue > 0);
         finish(&mut net, 10_000_000);
@@ -97,7 +97,7 @@ fn reset_is_relayed_while_peer_is_still_writing() {
         let ends = (net.clients[0].end, net.backend_side(0).and_then(|side| side.end));
         let (aborted, reset) = (Some(End::Aborted), Some(End::Reset));
         assert_eq!(ends, if client_aborts { (aborted, reset) } else { (reset, aborted) });
-        assert_eq!(net.relay.connections(0).count(), 0);
+        assert_eq!(net.relay.connections().list(0).count(), 0);
         net.assert_empty();
     }
 }
@@ -134,7 +134,7 @@ fn data_before_reset_is_delivered_when_window_opens() {
         let exchange = Exchange { client_waits: true, ..Exchange::new(3 * MB, 8 * MB) };
         net.begin(Exchange { client_reads_at: 1 << 50, backend_reads_at: reads_at, ..exchange });
         net.run(1_000_000);
-        let legs: Vec<_> = net.relay.connections(0).collect();
+        let legs: Vec<_> = net.relay.connections().list(0).collect();
         let client = legs.iter().find(|leg| leg.flow.remote.addr == CLIENT.into());
         let accepted = client.expect("the client leg must still exist").bytes_in;
         net.send_and_abort(0, true, 0);
@@ -192,7 +192,7 @@ fn refusing_backend_is_skipped() {
     finish(&mut net, 1_000_000);
     let counts = net.counts();
     assert_eq!((counts.opened, counts.retried, counts.no_backend), (8, 2, 0));
-    let backends: Vec<_> = net.relay.backends().flatten().collect();
+    let backends: Vec<_> = net.relay.pools().backends().flatten().collect();
     let values =
         |counter: fn(&BackendCounts) -> u64| backends.iter().map(counter).collect::<Vec<_>>();
     assert_eq!(values(|backend| backend.failed), [2, 0, 0]);
@@ -265,7 +265,7 @@ fn half_closed_leg_with_dead_peer_times_out() {
     net.backends[0].reachable = false;
     net.run(30_000_000);
     assert_eq!(net.clients[0].end, Some(End::Reset));
-    assert_eq!(net.relay.connections(0).count(), 0);
+    assert_eq!(net.relay.connections().list(0).count(), 0);
 }
 
 /// When a backend fails silently, its legs time out like any other connection.
@@ -280,7 +280,7 @@ fn leg_timeout_resets_other_leg() {
     assert!(net.run_until(30_000_000, |net| net.clients[0].end.is_some()));
     assert_eq!(net.clients[0].end, Some(End::Reset));
     net.run(100_000);
-    assert_eq!(net.relay.connections(0).count(), 0);
+    assert_eq!(net.relay.connections().list(0).count(), 0);
 }
 
 /// No state remains if the client aborts while the backend leg is still connecting.
@@ -293,7 +293,7 @@ fn early_client_abort_removes_backend_leg() {
     net.begin(exchange);
     net.run(50_000);
     assert_eq!(net.clients[0].end, Some(End::Aborted));
-    assert_eq!(net.relay.connections(0).count(), 0);
+    assert_eq!(net.relay.connections().list(0).count(), 0);
     net.assert_empty();
 }
 
@@ -307,7 +307,7 @@ fn full_response_is_delivered_before_backend_reset() {
     let side = net.clients[0];
     assert_eq!((side.received, side.peer_closed), (200_000, true), "{side:?}");
     assert_eq!(side.end, Some(End::Reset), "{side:?}");
-    assert!(net.relay.connections(0).all(|info| info.state == State::TimeWait));
+    assert!(net.relay.connections().list(0).all(|info| info.state == State::TimeWait));
     assert_eq!(net.backends[0].addr, net::backend_addr(0));
     net.assert_empty();
 }

@@ -281,7 +281,7 @@ impl World {
         let Some(guard) = &mut self.guard else { return Ok(()) };
         guard.stepped();
         let mut out = Recorder::default();
-        let _unmatched = self.shard.look_up(segments);
+        let _unmatched = self.shard.connections().look_up(segments);
         segments.retain(|segment| {
             let mut response = [0; MAX_ANSWER_LEN];
             let len = match segment.is_unmatched() {
@@ -319,7 +319,7 @@ impl World {
     /// Records the events that the shard delivers to the application.
     fn collect_events(&mut self) {
         while let Some(ready) = self.shard.next_ready() {
-            let info = self.shard.connections(ready.id.0).find(|info| info.id == ready.id.0);
+            let info = self.shard.connections().list(ready.id.0).find(|info| info.id == ready.id.0);
             let Some(info) = info else { continue };
             let flow = self.flows.values_mut().find(|flow| flow.remote == info.flow.remote);
             if let Some(flow) = flow {
@@ -473,7 +473,8 @@ impl World {
     fn connection(&self, name: &str) -> Option<ConnectionInfo> {
         let flow = &self.flows[name];
         self.shard
-            .connections(0)
+            .connections()
+            .list(0)
             .find(|info| info.flow.local == flow.local && info.flow.remote == flow.remote)
     }
 

@@ -157,11 +157,11 @@ impl Pair {
     }
 
     pub fn client_info(&self, local: Endpoint) -> Option<ConnectionInfo> {
-        self.client.connections(0).find(|info| info.flow.local == local)
+        self.client.connections().list(0).find(|info| info.flow.local == local)
     }
 
     pub fn server_info(&self, remote: Endpoint) -> Option<ConnectionInfo> {
-        self.server.connections(0).find(|info| info.flow.remote == remote)
+        self.server.connections().list(0).find(|info| info.flow.remote == remote)
     }
 
     pub fn is_established(&self, local: Endpoint) -> bool {

@@ -221,7 +221,7 @@ impl Peer {
     }
 
     pub fn info(&self) -> Option<ConnectionInfo> {
-        self.shard.connections(0).find(|info| info.flow.remote == self.local)
+        self.shard.connections().list(0).find(|info| info.flow.remote == self.local)
     }
 
     pub fn state(&self) -> Option<State> {

@@ -20,7 +20,7 @@ fn begin(config: &SettingsBuilder, hello: &[u8]) -> (Peer, HandshakeRequest) {
         Peer::new(super::rig::with_tls(config.clone(), Some(TlsSettings::default())), ECHO);
     peer.handshake(&Options { mss: Some(100), ..sack_options() });
     peer.send(ACK, 1, 1, hello);
-    let request = peer.shard.next_handshake().expect("a step must be pending");
+    let request = peer.shard.tls().next_handshake().expect("a step must be pending");
     (peer, request)
 }
 
@@ -67,9 +67,9 @@ fn small_retransmissions_of_large_records_are_spread_over_several_steps() {
 fn result_is_awaited_only_by_a_handshake_with_the_same_inputs() {
     let ((mut peer, request), (other, other_request)) =
         (begin(&unlimited(), HELLO), begin(&unlimited(), FINISHED));
-    assert!(request.id == other_request.id && !other.shard.awaits_handshake(&request));
+    assert!(request.id == other_request.id && !other.shard.tls().awaits_handshake(&request));
     peer.send(ACK, START, 1, b"more");
-    assert!(peer.shard.awaits_handshake(&request));
+    assert!(peer.shard.tls().awaits_handshake(&request));
     peer.send(RST, START + 4, 0, &[]);
-    assert!(!peer.shard.awaits_handshake(&request));
+    assert!(!peer.shard.tls().awaits_handshake(&request));
 }

@@ -131,7 +131,7 @@ fn relay_reserves_a_backend_slot_for_each_handshake() {
         rig.connect(FRONT, HELLO);
         rig.run_ms(10);
     }
-    assert_eq!(rig.shard().handshakes_in_progress(), 2);
+    assert_eq!(rig.shard().tls().handshakes_in_progress(), 2);
 }
 
 #[test]
@@ -268,7 +268,7 @@ fn client_that_sends_a_close_notify_but_no_fin_does_not_keep_its_slot() {
     rig.clients[0].close_notify();
     for (ms, is_open) in [(9_000, true), (2_000, false)] {
         rig.run_ms(ms);
-        assert_eq!(rig.shard().connection_info(ConnectionId(0)).is_some(), is_open);
+        assert_eq!(rig.shard().connections().info(ConnectionId(0)).is_some(), is_open);
     }
 }
 
@@ -320,9 +320,9 @@ fn server_name_selects_the_pool_and_the_proxy_header_describes_the_session() {
         (rig.backends[0].local, &rig.backends[0].received),
         (Some(address), &expected.concat())
     );
-    assert_eq!(rig.shard().tls_details(ConnectionId(0)), Some(&rig.details));
+    assert_eq!(rig.shard().tls().details(ConnectionId(0)), Some(&rig.details));
     assert_eq!(rig.clients[1].end, Some(End::Reset));
-    assert_eq!(rig.shard().pools().next().map(|pool| pool.proxy_refused), Some(1));
+    assert_eq!(rig.shard().pools().counts().next().map(|pool| pool.proxy_refused), Some(1));
 }
 
 #[test]
@@ -348,6 +348,6 @@ fn shard_keeps_the_two_latest_ticket_keys() {
             shard.apply(now, Input::TicketKey(&Secret::new([byte; 32])), out).unwrap()
         });
     }
-    let keys: Vec<_> = rig.shard().ticket_keys().iter().map(|key| key.secret[0]).collect();
+    let keys: Vec<_> = rig.shard().tls().ticket_keys().iter().map(|key| key.secret[0]).collect();
     assert_eq!(keys, [3, 2]);
 }

@@ -28,7 +28,7 @@ fn storm_waits_and_loses_no_handshake() {
     let mut rig = limited_to_two();
     rig.is_paused = true;
     connect(&mut rig, 5, HELLO);
-    assert_eq!(rig.shard().handshakes_in_progress(), 2);
+    assert_eq!(rig.shard().tls().handshakes_in_progress(), 2);
 
     // This is longer than the timeout of a handshake.
     rig.run_ms(12_000);
@@ -48,7 +48,7 @@ fn full_queue_does_not_affect_another_service() {
     rig.connect(HTTP, HELLO);
     rig.run_ms(10);
 
-    assert_eq!(rig.shard().handshakes_in_progress(), 3);
+    assert_eq!(rig.shard().tls().handshakes_in_progress(), 3);
 }
 
 #[test]

@@ -164,7 +164,7 @@ impl Rig {
 
     /// Performs the next handshake step, which processes one record. Returns false if none is pending.
     pub fn step_handshake(&mut self) -> bool {
-        let Some(request) = self.shard().next_handshake() else { return false };
+        let Some(request) = self.shard().tls().next_handshake() else { return false };
         let rest = &request.records[request.processed..];
         let len = engine::tls::record_len(rest.first_chunk().expect("a record must be complete"));
         let (output, outcome) = match (&rest[..len], &request.recorded[..]) {
@@ -201,7 +201,7 @@ impl Rig {
                 Some(peer) => peer.end = ready.end,
                 None if ready.end.is_some() => {}
                 None => {
-                    let local = shard.connection_info(ready.id).map(|info| info.flow.local);
+                    let local = shard.connections().info(ready.id).map(|info| info.flow.local);
                     self.backends.push(Peer { id: Some(ready.id), local, ..Peer::default() });
                 }
             }
@@ -231,10 +231,10 @@ impl Rig {
         self.run_ms(200_000);
         let (shard, memory) = (self.shard(), self.shard().memory());
         assert_eq!(
-            (memory.connections, memory.pool_used, shard.handshakes_in_progress()),
+            (memory.connections, memory.pool_used, shard.tls().handshakes_in_progress()),
             (0, 0, 0)
         );
-        let failures = shard.tls_counts().failures().filter(|(_, count)| *count > 0);
+        let failures = shard.tls().counts().failures().filter(|(_, count)| *count > 0);
         failures.map(|(failure, count)| (failure.name(), count)).collect()
     }
 }

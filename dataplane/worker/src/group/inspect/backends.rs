@@ -12,8 +12,8 @@ pub(super) fn chunk<F>(slots: &[Slot<F>], vips: &[Addr], cursor: ListCursor) -> 
     let mut direct = Vec::new();
     let next = super::scan::chunk(slots, cursor, |shard, is_forwarded, id| {
         let entry = match is_forwarded {
-            true => shard.forwarded(id).map(|entry| (entry.backend, entry.is_direct())),
-            false => shard.connection_info(ConnectionId(id)).map(|info| (info.flow, false)),
+            true => shard.forwarded().get(id).map(|entry| (entry.backend, entry.is_direct())),
+            false => shard.connections().info(ConnectionId(id)).map(|info| (info.flow, false)),
         };
         match entry {
             Some((flow, true)) => direct.push(flow.remote.addr),

@@ -24,9 +24,12 @@ pub(super) fn chunk<F>(slots: &[Slot<F>], cursor: ListCursor) -> ClientsChunk {
 /// address of a half-open connection.
 fn entry(shard: &Shard, is_forwarded: bool, id: u32) -> Option<(Flow, bool)> {
     if is_forwarded {
-        let connection = shard.forwarded(id)?;
+        let connection = shard.forwarded().get(id)?;
         return Some((connection.client, !connection.is_half_open() && !connection.is_closed()));
     }
-    let info = shard.connection_info(ConnectionId(id))?;
-    Some((info.flow, info.state == State::Established && !shard.is_backend_leg(ConnectionId(id))))
+    let info = shard.connections().info(ConnectionId(id))?;
+    Some((
+        info.flow,
+        info.state == State::Established && !shard.connections().is_backend_leg(ConnectionId(id)),
+    ))
 }

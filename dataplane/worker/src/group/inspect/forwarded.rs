@@ -18,7 +18,7 @@ pub(super) fn chunk<N: Nic>(
     let slots = &replica.shards.slots;
     let mut chunk = ConnectionsChunk { connections: Vec::new(), forwarded: Vec::new(), next: None };
     let Some(slot) = slots.get(cursor.shard) else { return chunk };
-    let connections = slot.shard.forwarded_connections(cursor.from).take(CONNECTIONS_PER_CHUNK);
+    let connections = slot.shard.forwarded().list(cursor.from).take(CONNECTIONS_PER_CHUNK);
     chunk.forwarded.extend(connections.map(|mut info| {
         let status = slot.tracker.status(now_us, info.id).filter(|_| serves);
         let [bytes_in, bytes_out] = status.map_or([0; 2], |status| status.bytes);

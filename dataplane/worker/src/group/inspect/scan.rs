@@ -33,8 +33,8 @@ pub(super) fn chunk<F>(
 
 fn table_len(shard: &Shard, is_forwarded: bool) -> u32 {
     if is_forwarded {
-        return shard.forwarded_entries().0 as u32;
+        return shard.forwarded().entries().0 as u32;
     }
     let memory = shard.memory();
-    if memory.connections as usize > shard.forwarded_count() { memory.max_connections } else { 0 }
+    if memory.connections as usize > shard.forwarded().count() { memory.max_connections } else { 0 }
 }

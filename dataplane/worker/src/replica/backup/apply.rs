@@ -4,7 +4,7 @@ use arrayvec::ArrayVec;
 use contract::{BatchNumber, Mismatch};
 use engine::addr::Addr;
 use engine::egress::CountingEgress;
-use engine::shard::{Arrival, Input, InputError, Place, Shard};
+use engine::shard::{Arrival, Input, InputError, Place, Shard, prefetch_connections};
 use engine::wire;
 use engine::wire::plain::Plain;
 use replication::{ReceivedLog, Record, RecordKind, Tail};
@@ -149,10 +149,10 @@ fn apply_input<F: Frame>(
 
 /// Prefetches the connections of a step if the shard's table is too large for the cache.
 fn prefetch<F: Frame>(shard: &Shard, packets: &[Arrival<'_>]) {
-    if shard.is_large() {
+    if shard.connections().is_large() {
         let segments = packets.iter().filter_map(|arrival| Plain::read(arrival.packet));
         let locations: ArrayVec<Place, MAX_SEGMENTS> =
-            segments.map(|segment| shard.seek(&segment, F::prefetch)).collect();
-        Shard::fetch_all(locations.iter().map(|location| (shard, *location)), F::prefetch);
+            segments.map(|segment| shard.connections().seek(&segment, F::prefetch)).collect();
+        prefetch_connections(locations.iter().map(|location| (shard, *location)), F::prefetch);
     }
 }

@@ -83,7 +83,7 @@ impl<N: Nic> Replica<N> {
         self.shards.resume_time_from_log(now_us);
 
         let slots = &self.shards.slots;
-        let forwarded = slots.iter().map(|slot| slot.shard.forwarded_count() as u64).sum();
+        let forwarded = slots.iter().map(|slot| slot.shard.forwarded().count() as u64).sum();
         let lost = slots.iter().map(|slot| slot.lost.count() as u64).sum();
         let event = Event::Resumed { forwarded, lost, age_us };
         io.events.emit_for_group(self.ownership.group, now_us, event);

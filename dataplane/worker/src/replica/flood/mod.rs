@@ -157,8 +157,8 @@ impl<N: Nic> Replica<N> {
         let packet = &frame[ethernet::HEADER_LEN..];
         let Ok(mut segment) = Segment::parse(packet, Checksums::Trusted) else { return false };
         let is_unmatched = self.shards.slot(shard).is_some_and(|slot| {
-            slot.shard.forwarded_of(&segment).is_none()
-                && slot.shard.look_up(std::slice::from_mut(&mut segment))
+            slot.shard.forwarded().find(&segment).is_none()
+                && slot.shard.connections().look_up(std::slice::from_mut(&mut segment))
         });
         let is_syn = segment.flags.syn() && !segment.flags.ack();
         before_end && (is_syn || is_unmatched && !segment.payload.is_empty())

@@ -42,7 +42,7 @@ impl<N: Nic> Replica<N> {
         for (candidate, key) in candidates.iter_mut().zip(&keys[..frames.len()]) {
             let Some((index, key)) = *key else { continue };
             let slot = &self.shards.slots[usize::from(index)];
-            if let Some(origin) = slot.shard.likely_forwarded(key, N::Frame::prefetch) {
+            if let Some(origin) = slot.shard.forwarded().likely(key, N::Frame::prefetch) {
                 slot.tracker.prefetch(origin.id, N::Frame::prefetch);
                 *candidate = Some(Candidate { slot: index, origin });
             }
@@ -56,10 +56,10 @@ impl<N: Nic> Replica<N> {
         let segment = Plain::read(packet)?;
         let index = self.shards.index_of(self.shards.of_hash(segment.hash()))?;
         let shard = &self.shards.slots.get(index)?.shard;
-        if !shard.has_forwarded() {
+        if shard.forwarded().is_empty() {
             return None;
         }
-        Some((index as u16, shard.seek_forwarded(&segment, N::Frame::prefetch)))
+        Some((index as u16, shard.forwarded().seek(&segment, N::Frame::prefetch)))
     }
 
     /// Forwards a frame if it does belong to its candidate. Returns the frame if it was not forwarded.
@@ -89,7 +89,7 @@ impl<N: Nic> Replica<N> {
         let packet = &frame.bytes()[ethernet::HEADER_LEN..];
         let Some(segment) = Plain::read(packet) else { return Some(frame) };
         let slot = &mut self.shards.slots[usize::from(slot)];
-        let Some(connection) = slot.shard.forwarded(origin.id) else { return Some(frame) };
+        let Some(connection) = slot.shard.forwarded().get(origin.id) else { return Some(frame) };
         if !segment.is_of(if origin.from_backend {
             &connection.backend
         } else {

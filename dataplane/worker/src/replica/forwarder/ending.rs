@@ -23,7 +23,7 @@ impl<N: Nic> Replica<N> {
         io: &mut Io<N>,
         ends: impl Fn(&Shard, u32) -> bool,
     ) -> bool {
-        let (entries, _) = self.shards.slots[index].shard.forwarded_entries();
+        let (entries, _) = self.shards.slots[index].shard.forwarded().entries();
         let is_ready = self.has_capacity(index, body_len(input), true, io)
             && self.shards.budget.admits_pass(entries);
         if !is_ready {

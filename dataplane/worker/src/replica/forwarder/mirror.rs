@@ -48,9 +48,9 @@ impl Mirror {
                 && !connection.is_unproven()
                 && connection.introduced_at().is_none()
         };
-        match (shard.forwarded(id).filter(is_established), record.is_live()) {
+        match (shard.forwarded().get(id).filter(is_established), record.is_live()) {
             (Some(connection), false) => {
-                let acked = shard.forwarded_total(id).acked;
+                let acked = shard.forwarded().total(id).acked;
                 let progress =
                     [0, 1].map(|side| Progress { acked: acked[side], sent: acked[1 - side] });
                 record.mirror(
@@ -72,9 +72,10 @@ impl Mirror {
         let (mut samples, count) = (ArrayVec::new(), self.due.min(SCAN_BATCH));
         self.due -= count;
         for _ in 0..count {
-            let id = self.next % shard.forwarded_entries().0 as u32;
+            let id = self.next % shard.forwarded().entries().0 as u32;
             self.next = id + 1;
-            let Some((record, connection)) = self.update(id, shard).zip(shard.forwarded(id)) else {
+            let Some((record, connection)) = self.update(id, shard).zip(shard.forwarded().get(id))
+            else {
                 continue;
             };
             for (side, sample) in (0..).zip(record.take_samples()) {
@@ -116,7 +117,7 @@ impl<F> Slot<F> {
             let [entry, numbers @ ..] = sample.map(u32::from_be_bytes);
             let [first_byte, acked, sent] = numbers.map(SeqNumber);
             let origin = Origin { id: entry / 2, from_backend: entry % 2 == 1 };
-            if let Some(connection) = self.shard.forwarded_view(origin.id)
+            if let Some(connection) = self.shard.forwarded().connection(origin.id)
                 && connection.first_byte() == first_byte
             {
                 self.tracker.observe_sample(now_us, origin, Progress { acked, sent }, &connection);
@@ -148,8 +149,8 @@ impl<N: Nic> Replica<N> {
             io.counters.offloaded_bytes += bytes;
 
             // Each interval visits enough records to complete a pass within `PASS_US`.
-            if is_due && slot.shard.has_forwarded() {
-                let (records, _) = slot.shard.forwarded_entries();
+            if is_due && !slot.shard.forwarded().is_empty() {
+                let (records, _) = slot.shard.forwarded().entries();
                 let share = records.div_ceil((PASS_US / SCAN_INTERVAL_US) as usize);
                 mirror.due = share.max(SCAN_BATCH).min(records);
             }

@@ -44,7 +44,7 @@ pub(crate) use tracker::Tracker;
 impl<N: Nic> Replica<N> {
     #[inline]
     pub fn has_forwarded(&self) -> bool {
-        self.shards.slots.iter().any(|slot| slot.shard.has_forwarded())
+        self.shards.slots.iter().any(|slot| !slot.shard.forwarded().is_empty())
     }
 
     /// Forwards the segment at `packet` within `frame`. Returns the frame if it was not forwarded or needs a step.
@@ -57,9 +57,11 @@ impl<N: Nic> Replica<N> {
         io: &mut Io<N>,
     ) -> Option<N::Frame> {
         let slot = self.shards.slot_mut(self.shards.of_hash(hash));
-        let Some(slot) = slot.filter(|slot| slot.shard.has_forwarded()) else { return Some(frame) };
+        let Some(slot) = slot.filter(|slot| !slot.shard.forwarded().is_empty()) else {
+            return Some(frame);
+        };
         let segment = Segment::parse(&frame.bytes()[packet], Checksums::Trusted);
-        match segment.ok().and_then(|segment| slot.shard.forwarded_of(&segment)) {
+        match segment.ok().and_then(|segment| slot.shard.forwarded().find(&segment)) {
             Some(origin) => {
                 slot.forward_tracked(now_us, self.ownership.source, origin, true, frame, io)
             }
@@ -78,7 +80,7 @@ impl<N: Nic> Replica<N> {
                 .filter(|_| !is_sampled)
                 .map(|cache| Partition::new(cache, slot.index, shards));
             slot.tracker.begin(now, &slot.shard, shards, records, is_sampled);
-            if !slot.shard.has_forwarded() {
+            if slot.shard.forwarded().is_empty() {
                 continue;
             }
             slot.screened = 0;
@@ -131,7 +133,7 @@ impl<F: Frame> Slot<F> {
     ) -> Option<F> {
         let bytes = &frame.bytes()[ethernet::HEADER_LEN..];
         let Ok(segment) = Segment::parse(bytes, Checksums::Trusted) else { return Some(frame) };
-        let Some(connection) = self.shard.forwarded(origin.id) else { return Some(frame) };
+        let Some(connection) = self.shard.forwarded().get(origin.id) else { return Some(frame) };
 
         let verdict = self.tracker.observe(now_us, origin, &segment, &self.shard);
         for (side, reset) in verdict.resets.into_iter().enumerate() {
@@ -164,7 +166,7 @@ impl<F: Frame> Slot<F> {
         // Clamp the MSS, so that the endpoints send only segments that this node can forward.
         if segment.flags.syn() && !connection.is_direct() {
             let packet_len = segment.packet.len();
-            let max_mss = self.shard.largest_forwarded(&segment.flow.remote.addr);
+            let max_mss = self.shard.forwarded().max_segment(&segment.flow.remote.addr);
             let tcp = &mut frame.bytes_mut()[ethernet::HEADER_LEN..][ip_len..packet_len];
             limit_segments(tcp, max_mss);
         }
@@ -190,8 +192,10 @@ impl<F: Frame> Slot<F> {
         (frame, packet): (F, Range<usize>),
         io: &mut Io<N>,
     ) -> Option<F> {
-        let Some(origin) = self.shard.forwarded_of_flow(&error.flow) else { return Some(frame) };
-        let Some(connection) = self.shard.forwarded(origin.id) else { return Some(frame) };
+        let Some(origin) = self.shard.forwarded().find_flow(&error.flow) else {
+            return Some(frame);
+        };
+        let Some(connection) = self.shard.forwarded().get(origin.id) else { return Some(frame) };
         if connection.is_direct() {
             forward_error_unchanged(now_us, from, frame, connection.backend.remote.addr, io);
         } else if connection.is_unproven()

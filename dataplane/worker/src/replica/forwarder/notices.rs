@@ -90,7 +90,7 @@ impl<N: Nic> Replica<N> {
         let shards = self.shards.slots.len();
         for index in 0..shards {
             let slot = &mut self.shards.slots[index];
-            if !slot.shard.has_forwarded() {
+            if slot.shard.forwarded().is_empty() {
                 continue;
             }
             slot.tracker.frame_loss_us = io.frame_loss.last_us();
@@ -122,7 +122,7 @@ impl<N: Nic> Replica<N> {
                 && !is_replaced
                 && !is_listed
             {
-                opening.extend(shard.forwarded(id).map(|connection| (id, *connection)));
+                opening.extend(shard.forwarded().get(id).map(|connection| (id, *connection)));
             }
         }
 
@@ -155,7 +155,7 @@ impl<F: Frame> Slot<F> {
         before: &Forwarded,
         io: &mut Io<N>,
     ) {
-        if let Some(connection) = self.shard.forwarded_view(id) {
+        if let Some(connection) = self.shard.forwarded().connection(id) {
             return match connection.pause_us() {
                 Some(pause_us) => self.tracker.pause(now_us, &connection, pause_us),
                 None => self.handle_notice(now_us, from, id, Notice::Syn, io),
@@ -163,7 +163,7 @@ impl<F: Frame> Slot<F> {
         }
 
         self.tracker.drop_connection(id);
-        if !self.shard.queues_forwarded(before) {
+        if !self.shard.forwarded().is_queued(before) {
             Sender { now_us, from, connection: before, io }.refuse();
         } else if let Some(syn) = self.tracker.take_syn(id, before.first_byte()) {
             self.queue_syn(now_us, &syn, io);
@@ -178,7 +178,7 @@ impl<F: Frame> Slot<F> {
         notice: Notice,
         io: &mut Io<N>,
     ) {
-        let Some(connection) = &self.shard.forwarded_view(id) else { return };
+        let Some(connection) = &self.shard.forwarded().connection(id) else { return };
         // The tracker must see the endpoints' replies.
         self.tracker.reclaim(now_us, id);
 

@@ -69,7 +69,7 @@ impl<N: Nic> Replica<N> {
 
         let segment = Segment::parse(&frame.bytes()[ethernet::HEADER_LEN..], Checksums::Trusted);
         if let (Ok(segment), Some(slot)) = (segment, self.shards.slot(shard))
-            && !slot.shard.feeds_pool(&segment, |pool| self.is_stopped(&slot.shard, pool))
+            && !slot.shard.pools().is_fed_by(&segment, |pool| self.is_stopped(&slot.shard, pool))
         {
             return Some(frame);
         }
@@ -81,7 +81,7 @@ impl<N: Nic> Replica<N> {
         let has_writer = |config: &PoolSettings| config.has_single_writer() || config.is_stateful();
         self.decisions.held().contains(&pool)
             || self.directive.stops_writers
-                && shard.pool_settings().get(usize::from(pool)).is_some_and(has_writer)
+                && shard.pools().settings().get(usize::from(pool)).is_some_and(has_writer)
     }
 
     /// Takes the connections of single-writer pools back from the kernel, which keeps forwarding all others.
@@ -89,12 +89,12 @@ impl<N: Nic> Replica<N> {
     pub(in crate::replica) fn reclaim_writers(&mut self, now_us: u64) {
         for slot in &mut self.shards.slots {
             let has_writers =
-                slot.shard.pool_settings().iter().any(PoolSettings::has_single_writer);
+                slot.shard.pools().settings().iter().any(PoolSettings::has_single_writer);
             if !has_writers || !slot.tracker.offloads() {
                 continue;
             }
 
-            let (entries, _) = slot.shard.forwarded_entries();
+            let (entries, _) = slot.shard.forwarded().entries();
             for id in 0..entries as u32 {
                 if slot.leads_to_writer(id) {
                     slot.tracker.reclaim(now_us, id);
@@ -107,7 +107,7 @@ impl<N: Nic> Replica<N> {
 impl<F> Slot<F> {
     fn continued_by(&mut self, now_us: u64, packet: &[u8]) -> Option<Origin> {
         let segment = Segment::parse(packet, Checksums::Trusted).ok()?;
-        let origin = self.shard.forwarded_of(&segment)?;
+        let origin = self.shard.forwarded().find(&segment)?;
         let observed = Observed::of(origin.from_backend, &segment);
 
         let continues = !self.leads_to_writer(origin.id)
@@ -117,12 +117,15 @@ impl<F> Slot<F> {
 
     /// Returns whether an ICMP error concerns a segment that a silent node has forwarded.
     pub(in crate::replica) fn expects_error(&mut self, now_us: u64, error: &IcmpError) -> bool {
-        self.shard.forwarded_of_flow(&error.flow).is_some_and(|origin| {
+        self.shard.forwarded().find_flow(&error.flow).is_some_and(|origin| {
             !self.leads_to_writer(origin.id) && self.tracker.is_in_flight(now_us, origin, error.seq)
         })
     }
 
     fn leads_to_writer(&self, id: u32) -> bool {
-        self.shard.forwarded_view(id).is_some_and(|connection| connection.has_single_writer())
+        self.shard
+            .forwarded()
+            .connection(id)
+            .is_some_and(|connection| connection.has_single_writer())
     }
 }

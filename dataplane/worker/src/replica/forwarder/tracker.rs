@@ -29,7 +29,7 @@ use std::ops::Range;
 
 use arrayvec::ArrayVec;
 use engine::addr::Flow;
-use engine::shard::{ForwardChange, Forwarded, ForwardedView, Origin, Shard};
+use engine::shard::{ForwardChange, Forwarded, ForwardedRef, Origin, Shard};
 use engine::time::Instant;
 use engine::wire::plain::Plain;
 use replication::Lsn;
@@ -107,7 +107,7 @@ impl Tracker {
         records: Option<Partition>,
         is_sampled: bool,
     ) {
-        let (count, _) = shard.forwarded_entries();
+        let (count, _) = shard.forwarded().entries();
         *self = Tracker {
             offload: records.map(Offload::new),
             is_sampled,
@@ -120,13 +120,15 @@ impl Tracker {
         self.reserve(shard);
 
         for id in 0..count as u32 {
-            let mut track = shard.forwarded_view(id).map_or_else(Track::default, |connection| {
-                // The connection may have been active for a while after its last report.
-                let reported_us = now.shard.since_us(shard.forwarded_active_at(id));
-                let idle_us = reported_us.saturating_sub(2 * REPORT_INTERVAL_US);
-                Track::inherited(now.local_us, idle_us, &connection)
-            });
-            if let Some(connection) = shard.forwarded(id).filter(|entry| entry.is_unproven()) {
+            let mut track =
+                shard.forwarded().connection(id).map_or_else(Track::default, |connection| {
+                    // The connection may have been active for a while after its last report.
+                    let reported_us = now.shard.since_us(shard.forwarded().active_at(id));
+                    let idle_us = reported_us.saturating_sub(2 * REPORT_INTERVAL_US);
+                    Track::inherited(now.local_us, idle_us, &connection)
+                });
+            if let Some(connection) = shard.forwarded().get(id).filter(|entry| entry.is_unproven())
+            {
                 // Not even the late packets of a closed connection may pass without a proof.
                 match connection.is_closed() {
                     true => track.abort(now.local_us),
@@ -147,7 +149,7 @@ impl Tracker {
 
     /// Reserves memory for the maximum number of connections that the shard can forward.
     pub fn reserve(&mut self, shard: &Shard) {
-        let (_, capacity) = shard.forwarded_entries();
+        let (_, capacity) = shard.forwarded().entries();
         self.tracks.reserve(capacity.saturating_sub(self.tracks.len()));
         self.lingering.reserve(capacity.saturating_sub(self.lingering.len()));
         if capacity > 0 {
@@ -179,7 +181,7 @@ impl Tracker {
     }
 
     /// Moves a connection to `state`, and queues the changes that the shard has not recorded yet.
-    fn set_state(&mut self, now_us: u64, state: State, connection: &ForwardedView<'_>) {
+    fn set_state(&mut self, now_us: u64, state: State, connection: &ForwardedRef<'_>) {
         let id = connection.id();
         let guards_cookie =
             self.tracks[id as usize].phase.expects_reply(now_us) && self.may_be_cookie(connection);
@@ -296,7 +298,7 @@ impl Tracker {
         &mut self,
         now_us: u64,
         notice: Notice,
-        connection: &ForwardedView<'_>,
+        connection: &ForwardedRef<'_>,
     ) -> [Option<Probe>; 2] {
         let may_probe_backend = self.may_probe_backend(connection);
         self.tracks[connection.id() as usize].probe(now_us, notice, may_probe_backend, connection)

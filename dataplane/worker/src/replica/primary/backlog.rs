@@ -176,7 +176,7 @@ impl Backlog {
         let bytes = frame.bytes();
         let packet = bytes.get(ethernet::HEADER_LEN..).unwrap_or_default();
         let Ok(segment) = Segment::parse(packet, Checksums::Trusted) else { return false };
-        let (slot, service) = shard.locate(&segment);
+        let (slot, service) = shard.connections().locate(&segment);
 
         let class = self.classify(&segment, slot);
         let index = service.map_or(SERVICES - 1, |service| usize::from(service) % (SERVICES - 1));

@@ -25,13 +25,13 @@ pub(super) fn reset_for(
     let check = config.checks.checks.iter().find(|check| check.pool == pool)?;
     let is_backup =
         config.shard.pools[usize::from(pool)].backends.get(usize::from(backend))?.backup;
-    (check.resets_backups && !is_backup && shard.makes_available(command))
+    (check.resets_backups && !is_backup && shard.pools().makes_available(command))
         .then(|| reset(pool, backend))
 }
 
 fn available_regular(shard: &Shard, index: u16, pool: &PoolSettings) -> Option<u16> {
     let regular = (0..).zip(&pool.backends).filter(|(_, backend)| !backend.backup);
-    regular.map(|(backend, _)| backend).find(|backend| shard.is_available(index, *backend))
+    regular.map(|(backend, _)| backend).find(|backend| shard.pools().is_available(index, *backend))
 }
 
 /// Returns the names of the pools in which no regular backend is available.

@@ -26,7 +26,7 @@ impl<N: Nic> Replica<N> {
             _ => false,
         };
         for slot in slots.iter_mut().filter(|_| accepted) {
-            let known = slot.shard.backends_of(command.pool).nth(command.backend.into());
+            let known = slot.shard.pools().backends_of(command.pool).nth(command.backend.into());
             let is_in_effect = known.and_then(|known| known.resolved()).map(BackendChange::Address)
                 == Some(command.change);
 
@@ -47,7 +47,7 @@ impl<N: Nic> Replica<N> {
 
         let mut all_queued = true;
         for slot in &mut self.shards.slots {
-            for (removed, _) in slot.shard.removed_backends() {
+            for (removed, _) in slot.shard.pools().removed_backends() {
                 if removed.pool_name == command.pool && *removed.config == command.config {
                     let (pool, backend) = removed.indices;
                     let change = BackendChange::Weight(0);
@@ -80,7 +80,7 @@ impl<N: Nic> Replica<N> {
             }
             let mut checked = findings.pools().enumerate().peekable();
             for (pool, backends) in
-                (0..self.config.shard.pools.len() as u16).zip(slot.shard.backends())
+                (0..self.config.shard.pools.len() as u16).zip(slot.shard.pools().backends())
             {
                 let (index, results) =
                     checked.next_if(|(_, (check, _))| check.pool == pool).unzip();
@@ -117,7 +117,7 @@ impl<N: Nic> Replica<N> {
     /// Returns whether the pool has an available backend according to the replicated state.
     pub fn has_backend_up(&self, pool: u16) -> bool {
         let slot = self.shards.slots.first();
-        let mut backends = slot.into_iter().flat_map(|slot| slot.shard.backends_of(pool));
+        let mut backends = slot.into_iter().flat_map(|slot| slot.shard.pools().backends_of(pool));
         backends.any(|backend| !backend.down && backend.addr.is_some())
     }
 
@@ -155,6 +155,8 @@ impl<N: Nic> Replica<N> {
         if !command.ends {
             return self.log_and_step(index, now, input, io);
         }
-        self.log_and_end(index, now, input, io, |shard, id| shard.is_forwarded_to(id, command))
+        self.log_and_end(index, now, input, io, |shard, id| {
+            shard.forwarded().is_ended_by(id, command)
+        })
     }
 }

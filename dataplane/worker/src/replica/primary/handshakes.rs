@@ -60,11 +60,11 @@ impl<N: Nic> Replica<N> {
         }
         let (group, slots) = (self.ownership.group, &self.shards.slots);
         let next = rotation(self.tls.next_shard, slots.len()).find_map(|index| {
-            let shard = Some(&slots[index].shard).filter(|shard| shard.has_handshake())?;
+            let shard = Some(&slots[index].shard).filter(|shard| shard.tls().has_handshake())?;
             let mut tags =
-                shard.pending_handshakes().map(|id| Tag { group, shard: shard.index(), id });
+                shard.tls().pending_handshakes().map(|id| Tag { group, shard: shard.index(), id });
             let tag = tags.find(|tag| !queue.contains(tag))?;
-            Some((index, tag, shard.handshake_request(tag.id)?))
+            Some((index, tag, shard.tls().handshake_request(tag.id)?))
         });
         let Some((index, tag, request)) = next else { return false };
         self.tls.next_shard = index + 1;
@@ -86,7 +86,7 @@ impl<N: Nic> Replica<N> {
             }
             let index = self.shards.index_of(tag.shard).filter(|&index| {
                 self.state == State::Serving
-                    && self.shards.slots[index].shard.awaits_handshake(request)
+                    && self.shards.slots[index].shard.tls().awaits_handshake(request)
             });
             let Some(index) = index else { return true };
             if !self.may_log_handshakes()
@@ -114,7 +114,7 @@ impl<N: Nic> Replica<N> {
     /// Logs a new ticket key if the current one is due for rotation.
     pub(super) fn rotate_ticket_key(&mut self, now: Now, io: &mut Io<N>) {
         let Some(index) = self.ticket_shard(io) else { return };
-        let newest = self.shards.slots[index].shard.ticket_keys().first();
+        let newest = self.shards.slots[index].shard.tls().ticket_keys().first();
         if newest.is_none_or(|key| now.shard.since_us(key.added_at) >= TicketKey::ROTATION_US)
             && let Some(secret) = io.node.acceptor.new_ticket_secret()
         {
@@ -125,7 +125,7 @@ impl<N: Nic> Replica<N> {
     /// Shares the group's ticket keys with all workers of this node, or withdraws them if the shard is gone.
     pub(in crate::replica) fn publish_ticket_keys(&mut self, io: &Io<N>) {
         let shard = self.ticket_shard(io).map(|index| &self.shards.slots[index].shard);
-        let keys = shard.map_or(&[][..], |shard| shard.ticket_keys());
+        let keys = shard.map_or(&[][..], |shard| shard.tls().ticket_keys());
         if keys.first() != self.tls.published.as_ref() {
             io.node.acceptor.set_ticket_keys(self.ownership.group, keys);
             self.tls.published = keys.first().cloned();

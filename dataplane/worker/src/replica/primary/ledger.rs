@@ -49,7 +49,7 @@ impl<N: Nic> Replica<N> {
 
         self.decisions.note_change();
         self.log_and_end(index, now, input, io, |shard, id| {
-            shard.forwarded(id).is_some_and(|entry| entry.is_displaced_by(&update))
+            shard.forwarded().get(id).is_some_and(|entry| entry.is_displaced_by(&update))
         })
     }
 

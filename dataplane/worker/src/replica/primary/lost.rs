@@ -85,8 +85,8 @@ impl<N: Nic> Replica<N> {
             let Some(lost) = slot.lost.next_due(now_us) else { return };
             io.limits.pacer.charge(now_us, COST_US);
 
-            let is_reused = slot.shard.standing(&lost.flow).is_some()
-                || slot.shard.forwarded_of_flow(&lost.flow).is_some();
+            let is_reused = slot.shard.connections().state_of(&lost.flow).is_some()
+                || slot.shard.forwarded().find_flow(&lost.flow).is_some();
             if !is_reused {
                 reset(now_us, self.ownership.source, lost, io);
             }

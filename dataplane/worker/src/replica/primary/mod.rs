@@ -226,7 +226,7 @@ impl<N: Nic> Replica<N> {
         let slots = &mut self.shards.slots;
         let uses_cookies = self.config.shard.services.iter().any(ServiceSettings::uses_cookies);
         let has_timeouts =
-            |shard: &Shard| shard.memory().connections > 0 || shard.has_sticky_clients();
+            |shard: &Shard| shard.memory().connections > 0 || shard.pools().has_sticky_clients();
         if slots.iter().all(|slot| now.since_us(slot.shard.now()) >= TIME_LOG_INTERVAL_US)
             && let Some(slot) =
                 slots.iter_mut().find(|slot| uses_cookies || has_timeouts(&slot.shard))
@@ -386,7 +386,7 @@ impl<N: Nic> Replica<N> {
         io.counters.segments += accepted_count;
 
         let slot = &mut self.shards.slots[index];
-        if slot.shard.has_forwarded() {
+        if !slot.shard.forwarded().is_empty() {
             slot.track_forwarded(now.local_us, count, refused);
         }
 
@@ -449,7 +449,7 @@ impl<N: Nic> Replica<N> {
         }
         let limit = &mut io.limits.icmp_errors;
         let queued = self.shards.slot_mut(shard).is_some_and(|slot| {
-            slot.shard.accepts_error(&error)
+            slot.shard.connections().accepts_error(&error)
                 && limit.allows(now_us)
                 && slot.errors.try_push(error).is_ok()
         });

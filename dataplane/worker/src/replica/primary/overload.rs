@@ -163,7 +163,7 @@ impl<N: Nic> Replica<N> {
         // The connection may have opened or ended meanwhile.
         let len = frame.bytes().len();
         let segment = Plain::read(&frame.bytes()[ethernet::HEADER_LEN..]);
-        let connection = segment.and_then(|segment| slot.shard.find_plain(&segment));
+        let connection = segment.and_then(|segment| slot.shard.connections().find_plain(&segment));
         slot.enqueue(Waiting { frame, slot: connection.unwrap_or(NO_SLOT) }, arrived_ns);
         Some(len)
     }

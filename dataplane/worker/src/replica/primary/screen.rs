@@ -53,7 +53,7 @@ impl<N: Nic> Screen<'_, N> {
             }
             let frame = &waiting[number].frame;
             let Some(mut segment) = parse(frame) else { continue };
-            let unmatched = shard.look_up(std::slice::from_mut(&mut segment));
+            let unmatched = shard.connections().look_up(std::slice::from_mut(&mut segment));
 
             let mut response = [0; MAX_ANSWER_LEN];
             let is_foreign =

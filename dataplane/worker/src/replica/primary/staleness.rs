@@ -40,7 +40,8 @@ impl<N: Nic> Replica<N> {
 
     /// Returns the marks of the shard at `index`, each with the node's mark for the same address.
     pub(super) fn marks_of(&self, index: usize) -> impl Iterator<Item = (BackendMark, &Mark)> {
-        let marks = self.shards.slots.get(index).into_iter().flat_map(|slot| slot.shard.marks());
+        let marks =
+            self.shards.slots.get(index).into_iter().flat_map(|slot| slot.shard.pools().marks());
         marks.filter_map(|own| Some((own, self.config.checks.mark(own.address)?)))
     }
 

@@ -27,11 +27,12 @@ impl<N: Nic> Replica<N> {
     pub(super) fn expire_clients(&mut self, now: Now, io: &mut Io<N>) {
         for index in 0..self.shards.slots.len() {
             let shard = &self.shards.slots[index].shard;
-            if !shard.has_sticky_clients() {
+            if !shard.pools().has_sticky_clients() {
                 continue;
             }
 
-            let expired: Clients = shard.expired_clients(now.shard).take(MAX_CHANGES).collect();
+            let expired: Clients =
+                shard.pools().expired_clients(now.shard).take(MAX_CHANGES).collect();
             if !expired.is_empty() {
                 self.log_and_step(index, now, Input::ExpireClients(&expired), io);
             }
@@ -74,14 +75,14 @@ impl<N: Nic> Replica<N> {
         let now = self.shards.time_of(slot, now_us, serves);
         let mut matches = Clients::new();
         chunk.next = Some(ListCursor { shard: cursor.shard + 1, ..ListCursor::default() });
-        for (visited, client) in slot.shard.sticky_clients(cursor.from).enumerate() {
+        for (visited, client) in slot.shard.pools().sticky_clients(cursor.from).enumerate() {
             if visited == SLOTS_PER_CHUNK || matches.is_full() {
                 chunk.next = Some(ListCursor { from: cursor.from + visited as u32, ..cursor });
                 break;
             }
 
             let Some(client) = client else { continue };
-            let pool = &slot.shard.pool_settings()[usize::from(client.pool)];
+            let pool = &slot.shard.pools().settings()[usize::from(client.pool)];
             if request.pool.as_ref().is_none_or(|name| *name == pool.name)
                 && request.clients.is_none_or(|network| network.contains(client.addr))
             {

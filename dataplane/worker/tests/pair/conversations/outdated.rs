@@ -77,7 +77,7 @@ fn shards(rig: &Rig, node: usize) -> impl Iterator<Item = &Shard> {
 }
 
 fn entry(rig: &Rig, node: usize) -> Forwarded {
-    *shards(rig, node).find_map(|shard| shard.forwarded(0)).unwrap()
+    *shards(rig, node).find_map(|shard| shard.forwarded().get(0)).unwrap()
 }
 
 fn remembers(rig: &Rig, node: usize) -> bool {
@@ -344,10 +344,10 @@ fn drain_and_sticky_client_outlast_failed_joins_and_a_reload() {
     start_survivor(&mut rig);
     assert!(ping_pong(&mut rig, 1_000));
 
-    assert!(shards(&rig, 1).any(Shard::has_sticky_clients));
+    assert!(shards(&rig, 1).any(|shard| shard.pools().has_sticky_clients()));
     for shard in shards(&rig, 1) {
         assert_eq!(shard.check(), Ok(()));
-        assert!(shard.is_available(0, 0) && !shard.is_available(0, 1));
+        assert!(shard.pools().is_available(0, 0) && !shard.pools().is_available(0, 1));
     }
 }
 

@@ -113,13 +113,13 @@ impl Host {
 
     /// Returns the sequence and ACK numbers of the host's next segment.
     pub fn numbers(&self) -> (SeqNumber, SeqNumber) {
-        let flow = self.shard.connection_info(self.id.unwrap()).unwrap().flow;
-        let state = self.shard.standing(&flow).unwrap();
+        let flow = self.shard.connections().info(self.id.unwrap()).unwrap().flow;
+        let state = self.shard.connections().state_of(&flow).unwrap();
         (state.snd_nxt, state.rcv_nxt)
     }
 
     pub fn has_unacknowledged(&self) -> bool {
-        let info = self.id.and_then(|id| self.shard.connection_info(id));
+        let info = self.id.and_then(|id| self.shard.connections().info(id));
         info.is_some_and(|info| info.send_queue > 0)
     }
 

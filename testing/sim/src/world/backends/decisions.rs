@@ -40,7 +40,8 @@ impl std::fmt::Debug for Decisions {
 }
 
 fn has_weight(process: &Process, backend: usize, weight: u16) -> bool {
-    let mut counts = process.shards_of(0).filter_map(|shard| shard.backends_of(0).nth(backend));
+    let mut counts =
+        process.shards_of(0).filter_map(|shard| shard.pools().backends_of(0).nth(backend));
     counts.all(|counts| counts.weight == weight)
 }
 
@@ -87,11 +88,12 @@ impl World {
         }
 
         let stale = &mut self.backends.decisions.stale;
-        for shard in process.shards_of(0).filter(|shard| shard.unrecorded_pools().next().is_none())
+        for shard in
+            process.shards_of(0).filter(|shard| shard.pools().unrecorded().next().is_none())
         {
             // The other shards get a mark shortly after the first.
             let is_first = shard.index() == 0;
-            for mark in shard.marks().filter(|_| is_first) {
+            for mark in shard.pools().marks().filter(|_| is_first) {
                 if mark.staleness.is_stale() && stale.insert(mark.address) {
                     self.coverage.count("decisions", "a stale mark took effect");
                 } else if !mark.staleness.is_stale() && stale.contains(&mark.address) {
@@ -160,7 +162,7 @@ impl World {
     pub(in crate::world) fn check_decisions_are_kept(&self) -> CheckResult {
         let primary = self.processes().find(|(_, process)| process.is_active(0));
         let (index, primary) = primary.ok_or("no node serves after all have restarted")?;
-        if primary.shards_of(0).any(|shard| shard.unrecorded_pools().next().is_some()) {
+        if primary.shards_of(0).any(|shard| shard.pools().unrecorded().next().is_some()) {
             return Err(format!("node {index} withholds a pool although all nodes are running"));
         }
 

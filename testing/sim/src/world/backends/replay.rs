@@ -153,7 +153,9 @@ impl World {
         }
         let serving =
             self.nodes.iter().flat_map(|node| &node.process).filter(|process| process.serves(0));
-        for pool in serving.flat_map(|process| process.shards()).flat_map(|shard| shard.pools()) {
+        for pool in
+            serving.flat_map(|process| process.shards()).flat_map(|shard| shard.pools().counts())
+        {
             pool.replay.iter().for_each(|(name, count)| self.coverage.add("replay", name, count));
         }
         Ok(())

@@ -59,8 +59,8 @@ impl World {
             let primaries = self.processes().filter(move |(_, process)| process.serves(group));
             primaries.flat_map(move |(_, process)| process.shards_of(group))
         });
-        let marks =
-            serving.map(|shard| shard.staleness(index as u16).map(Staleness::is_stale).collect());
+        let marks = serving
+            .map(|shard| shard.pools().staleness(index as u16).map(Staleness::is_stale).collect());
         let marks: BTreeSet<Vec<bool>> = marks.collect();
         if marks.len() > 1 {
             return Err(format!("shards disagree about stale backends: {marks:?}"));
@@ -109,6 +109,7 @@ impl World {
             self.nodes.iter().flat_map(|node| &node.process).filter(|process| process.serves(0));
         for shard in serving.flat_map(|process| process.shards()) {
             shard
+                .pools()
                 .replay_causes(pool)
                 .for_each(|(cause, count)| self.coverage.add("standby", cause.name(), count));
         }

@@ -155,8 +155,11 @@ impl Scenario {
         let (shard, mut out) = (&mut self.net.endpoints, Recorder::default());
         shard.take_in(self.net.now, &to_endpoints, &mut out);
         while let Some(ready) = shard.next_ready() {
-            let flow =
-                shard.connection_info(ready.id).expect("a connection with events must exist").flow;
+            let flow = shard
+                .connections()
+                .info(ready.id)
+                .expect("a connection with events must exist")
+                .flow;
             if flow.local == client(20_001) {
                 continue;
             }
@@ -176,7 +179,7 @@ impl Scenario {
             (script.id, script.end) = (Some(ready.id), ready.end);
         }
         for script in self.backends.iter_mut().chain([&mut self.client]) {
-            let flow = script.id.and_then(|id| shard.connection_info(id)).map(|info| info.flow);
+            let flow = script.id.and_then(|id| shard.connections().info(id)).map(|info| info.flow);
             if flow.map(|flow| (flow.remote, flow.local.addr)) == script.peer.zip(script.addr) {
                 script.act(shard, self.max_write);
             }
@@ -199,18 +202,19 @@ impl Scenario {
     }
 
     pub fn coverage(&self) -> Option<Coverage> {
-        self.relay().coverage(ConnectionId(0))
+        self.relay().connections().coverage(ConnectionId(0))
     }
 
     /// Returns the reason why the client lost coverage or diverged.
     pub fn cause(&self) -> Option<ReplayCause> {
-        self.relay().replay_causes(0).next().map(|(cause, _)| cause)
+        self.relay().pools().replay_causes(0).next().map(|(cause, _)| cause)
     }
 
     /// Returns the number of bytes sent to and received from the backend at `addr`.
     pub fn bytes_of(&self, addr: Option<Addr>) -> (u64, u64) {
         let backend = self
             .relay()
+            .pools()
             .backends_of(0)
             .find(|backend| backend.addr == addr)
             .expect("the backend must be in the pool");
@@ -219,7 +223,7 @@ impl Scenario {
 
     /// Returns the pool's replayed, uncovered and diverged counters.
     pub fn counts(&self) -> [u64; 3] {
-        let counts = self.relay().pools().next().expect("the pool must exist").replay;
+        let counts = self.relay().pools().counts().next().expect("the pool must exist").replay;
         [counts.replayed, counts.uncovered, counts.diverged]
     }
 

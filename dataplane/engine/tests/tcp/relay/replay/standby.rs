@@ -51,12 +51,16 @@ fn bytes(len: usize) -> Vec<u8> {
 impl Scenario {
     /// Returns why the client is unprotected, and why each backend is stale.
     fn causes(&self) -> (Option<ReplayCause>, Vec<Option<ReplayCause>>) {
-        let own = self.relay().protection(ConnectionId(0)).and_then(Protection::cause);
-        (own, self.relay().staleness(0).map(|staleness| staleness.cause()).collect())
+        let own =
+            self.relay().connections().protection(ConnectionId(0)).and_then(Protection::cause);
+        (own, self.relay().pools().staleness(0).map(|staleness| staleness.cause()).collect())
     }
 
     fn assert_protected(&self) {
-        assert_eq!(self.relay().protection(ConnectionId(0)), Some(Protection::Protected));
+        assert_eq!(
+            self.relay().connections().protection(ConnectionId(0)),
+            Some(Protection::Protected)
+        );
         assert_eq!(self.causes().1, [None, None]);
     }
 
@@ -96,14 +100,14 @@ fn both_backends_receive_the_data_and_the_client_receives_one_copy() {
     let mut scenario = run(PLAIN, "ping", [serves("pong", Stay), serves("pong", Stay)]);
     assert_eq!(scenario.received(), "pong");
     assert!(scenario.backends.iter().all(|backend| backend.received == b"ping"));
-    assert_eq!(scenario.relay().standby_counts(0).protected, 1);
+    assert_eq!(scenario.relay().pools().standby_counts(0).protected, 1);
     scenario.run_ms(3 * WAIT_MS);
     scenario.assert_protected();
     scenario.client.then = Fin;
     scenario.run_ms(100);
     assert!(scenario.client.fin_received && scenario.backends.iter().all(|it| it.fin_received));
     assert_eq!(scenario.causes().1, [None, None]);
-    assert_eq!(scenario.relay().standby_counts(0).protected, 0);
+    assert_eq!(scenario.relay().pools().standby_counts(0).protected, 0);
     scenario.finish();
 }
 
@@ -258,7 +262,7 @@ fn data_before_an_early_reset_reaches_both_backends_or_marks_one() {
         scenario.client.then = Reset;
         scenario.drops_backend_packets = true;
         scenario.run_ms(100);
-        let client = scenario.relay().connection_info(ConnectionId(0)).unwrap();
+        let client = scenario.relay().connections().info(ConnectionId(0)).unwrap();
         assert!(client.state == engine::tcp::State::Closed && scenario.backends[0].addr.is_none());
         scenario.drops_backend_packets = false;
         scenario.run_ms(WAIT_MS);
@@ -617,7 +621,7 @@ fn backend_that_was_down_becomes_stale_only_when_a_client_sends_data() {
         scenario.run_ms(100);
         assert_eq!(scenario.causes().1, [Some(MissedWrite), None]);
         // The unprotected connection makes the backend stale again after an operator has enabled it.
-        let cleared = scenario.relay().staleness(0).next().unwrap().cleared();
+        let cleared = scenario.relay().pools().staleness(0).next().unwrap().cleared();
         scenario.raise_staleness(0, cleared);
         assert_eq!(scenario.causes().1, [None, None]);
     }
@@ -627,7 +631,7 @@ fn backend_that_was_down_becomes_stale_only_when_a_client_sends_data() {
 #[test]
 fn mark_from_another_shard_moves_connections_and_keeps_new_ones_away() {
     let mut marked = run(PLAIN, "x", [serves("a", Reset), serves("ab", Stay)]);
-    let mark = marked.relay().staleness(0).next().unwrap();
+    let mark = marked.relay().pools().staleness(0).next().unwrap();
     marked.raise_staleness(0, Default::default());
     assert_eq!(marked.causes().1[0], Some(ActiveLost), "an older value must not remove a mark");
 
@@ -656,7 +660,7 @@ fn all_clients_of_a_stateful_pool_have_the_same_roles() {
         assert_eq!(scenario.backends[2].addr == scenario.backends[0].addr, !is_stateless);
         scenario.backends[1].then = Reset;
         scenario.run_ms(WAIT_MS + 100);
-        let unprotected = scenario.relay().standby_counts(0).unprotected;
+        let unprotected = scenario.relay().pools().standby_counts(0).unprotected;
         assert_eq!(scenario.causes().1[1].is_some(), !is_stateless);
         assert_eq!(unprotected, if is_stateless { 1 } else { 2 });
     }
@@ -717,7 +721,7 @@ fn backend_that_never_receives_the_last_data_of_a_reset_client_becomes_stale() {
         scenario.send(lost, "", if failure == Vanish { Vanish } else { Stay });
         (scenario.client.unsent, scenario.client.then) = (bytes(LAG + 10_000), Reset);
         scenario.run_ms(1_000);
-        assert_eq!(scenario.relay().standby_counts(0).protected, 0);
+        assert_eq!(scenario.relay().pools().standby_counts(0).protected, 0);
         scenario.send(lost, "", failure);
         scenario.run_ms(2_000_000);
         let stale = scenario.causes().1;

@@ -44,7 +44,7 @@ fn tiny_chunks_and_heads_take_many_steps() {
             scenario.run_ms(500);
             assert!(scenario.received() == response, "{waits_for_both:?}");
             assert_bounded(&scenario);
-            let protection = scenario.relay().protection(ConnectionId(0));
+            let protection = scenario.relay().connections().protection(ConnectionId(0));
             assert!(
                 protection == Some(Protection::Protected)
                     || scenario.coverage() == Some(Coverage::Covered)
@@ -62,7 +62,7 @@ fn chunks_before_a_backend_reset_take_many_steps() {
     let mut scenario = Scenario::new(config, GET, [serves(&response, Reset)]);
     scenario.client.is_stalled = true;
     scenario.run_ms(500);
-    assert!(scenario.relay().backend_leg(ConnectionId(0)).is_none());
+    assert!(scenario.relay().connections().backend_leg(ConnectionId(0)).is_none());
     scenario.client.is_stalled = false;
     scenario.run_ms(2_000);
     assert!(scenario.received() == response);

@@ -3,7 +3,7 @@
 //! a new connection may get a port on which the backend still has a connection that only an earlier primary knew.
 
 use engine::seq::SeqNumber;
-use engine::shard::{ForwardedView, Origin};
+use engine::shard::{ForwardedRef, Origin};
 
 use super::Tracker;
 use super::state::State;
@@ -50,7 +50,7 @@ impl Track {
     /// Returns whether a backend's segment is data of an older connection. The state machine recognizes such data only
     /// while it awaits the SYN-ACK, which ends with a takeover or the client's RST.
     #[inline]
-    pub fn is_older_data(&self, segment: &Observed, connection: &ForwardedView<'_>) -> bool {
+    pub fn is_older_data(&self, segment: &Observed, connection: &ForwardedRef<'_>) -> bool {
         matches!(self.state(), State::Uncertain | State::Closed | State::Vacant)
             && segment.from == BACKEND
             && segment.seq != segment.end

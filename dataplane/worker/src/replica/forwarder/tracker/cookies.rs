@@ -8,7 +8,7 @@
 //! A client's second segment gets a RST too, but holding it back would delay every large request.
 //! The node withholds that RST instead, and then passes only retransmissions of the first segment.
 
-use engine::shard::{ForwardChange, ForwardedView};
+use engine::shard::{ForwardChange, ForwardedRef};
 
 use super::Tracker;
 use super::phase::{Handling, Phase};
@@ -22,7 +22,7 @@ const FIRST_WINDOW: u32 = 1 << 16;
 
 impl Tracker {
     /// Returns whether the backend has sent or acknowledged any data.
-    fn backend_has_socket(&self, connection: &ForwardedView<'_>) -> bool {
+    fn backend_has_socket(&self, connection: &ForwardedRef<'_>) -> bool {
         let track = &self.tracks[connection.id() as usize];
         let downloaded = connection.reported().bytes_out.saturating_add_signed(track.bytes[CLIENT]);
         let has_acknowledged =
@@ -33,12 +33,12 @@ impl Tracker {
             || self.changes.contains(&(connection.id(), ForwardChange::HeaderTaken))
     }
 
-    pub(super) fn may_be_cookie(&self, connection: &ForwardedView<'_>) -> bool {
+    pub(super) fn may_be_cookie(&self, connection: &ForwardedRef<'_>) -> bool {
         self.shard_now.since_us(connection.opened_at()) < COOKIE_LIFETIME_US
             && !self.backend_has_socket(connection)
     }
 
-    pub(super) fn may_probe_backend(&self, connection: &ForwardedView<'_>) -> bool {
+    pub(super) fn may_probe_backend(&self, connection: &ForwardedRef<'_>) -> bool {
         let track = &self.tracks[connection.id() as usize];
         let has_reset = track.endpoints.iter().any(|endpoint| endpoint.reset != Reset::None);
         has_reset || !self.may_be_cookie(connection)
@@ -50,7 +50,7 @@ impl Tracker {
     pub(super) fn withholds_reset(
         &mut self,
         reset: &Observed,
-        connection: &ForwardedView<'_>,
+        connection: &ForwardedRef<'_>,
     ) -> bool {
         let track = &self.tracks[connection.id() as usize];
         let Phase::Open(open) = track.phase else { return false };
@@ -79,7 +79,7 @@ impl Tracker {
     fn retry_cookie(
         &mut self,
         segment: &Observed,
-        connection: &ForwardedView<'_>,
+        connection: &ForwardedRef<'_>,
     ) -> Option<Disposition> {
         let (handling, disposition) = if !self.may_be_cookie(connection) {
             (Handling::Full, None)
@@ -102,7 +102,7 @@ impl Tracker {
         now_us: u64,
         segment: &Observed,
         was_probed: bool,
-        connection: &ForwardedView<'_>,
+        connection: &ForwardedRef<'_>,
     ) -> Option<Disposition> {
         let Observed { from, flags, seq, end, .. } = *segment;
         if from != CLIENT || !flags.ack() || flags.syn() || flags.rst() {

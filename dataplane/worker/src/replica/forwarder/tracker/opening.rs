@@ -4,9 +4,7 @@ use std::collections::VecDeque;
 
 use arrayvec::ArrayVec;
 use engine::seq::SeqNumber;
-use engine::shard::{
-    ForwardChange, ForwardedView, LOSS_RECOVERY_US, MAX_EXCUSED_US, Origin, Shard,
-};
+use engine::shard::{ForwardChange, ForwardedRef, LOSS_RECOVERY_US, MAX_EXCUSED_US, Origin, Shard};
 use engine::wire::segment::Segment;
 use engine::wire::tcp::Flags;
 use engine::wire::{Checksums, edit, ipv6};
@@ -68,7 +66,10 @@ impl SynCopy {
     fn is_pending(&self, tracks: &[Track], shard: &Shard) -> bool {
         let track = &tracks[self.id as usize];
         (track.state().awaits_backend() || track.may_await_backend())
-            && shard.forwarded(self.id).is_some_and(|entry| entry.first_byte() == self.first_byte)
+            && shard
+                .forwarded()
+                .get(self.id)
+                .is_some_and(|entry| entry.first_byte() == self.first_byte)
     }
 }
 
@@ -83,7 +84,7 @@ impl SynCopies {
     }
 
     /// Sets the timer of a connection's SYN copy, and returns the copy.
-    fn schedule(&mut self, connection: &ForwardedView<'_>, due_us: u64) -> Option<&SynPacket> {
+    fn schedule(&mut self, connection: &ForwardedRef<'_>, due_us: u64) -> Option<&SynPacket> {
         let at = self.position(connection.id(), connection.first_byte())?;
         self.sent[at].due_us = due_us;
         self.next_due_us = self.next_due_us.min(due_us);
@@ -101,7 +102,7 @@ fn push_bounded(queue: &mut VecDeque<SynCopy>, capacity: usize, copy: SynCopy) {
 
 impl Opening {
     /// Returns the time of the SYN's retransmission or of the connect timeout, whichever is earlier.
-    fn next_due_us(&self, now_us: u64, connection: &ForwardedView<'_>) -> u64 {
+    fn next_due_us(&self, now_us: u64, connection: &ForwardedRef<'_>) -> u64 {
         match self.remaining_us(now_us, connection) {
             0 => now_us + RETRANSMIT_US,
             remaining_us => now_us + remaining_us.min(RETRANSMIT_US),
@@ -109,7 +110,7 @@ impl Opening {
     }
 
     /// Returns the time that the current backend still has to respond.
-    fn remaining_us(&self, now_us: u64, connection: &ForwardedView<'_>) -> u64 {
+    fn remaining_us(&self, now_us: u64, connection: &ForwardedRef<'_>) -> u64 {
         connection.connect_timeout_us().saturating_sub(self.waiting_since.age_us(now_us))
     }
 }
@@ -132,15 +133,15 @@ impl Tracker {
         for syn in packets.filter_map(|packet| Segment::parse(packet, Checksums::Trusted).ok()) {
             if syn.flags.syn()
                 && !syn.flags.ack()
-                && let Some(Origin { id, from_backend: false }) = shard.forwarded_of(&syn)
-                && let Some(connection) = shard.forwarded_view(id)
+                && let Some(Origin { id, from_backend: false }) = shard.forwarded().find(&syn)
+                && let Some(connection) = shard.forwarded().connection(id)
             {
                 self.track_syn(now_us, &connection, &syn);
             }
         }
     }
 
-    fn track_syn(&mut self, now_us: u64, connection: &ForwardedView<'_>, syn: &Segment<'_>) {
+    fn track_syn(&mut self, now_us: u64, connection: &ForwardedRef<'_>, syn: &Segment<'_>) {
         let id = connection.id();
         if connection.first_byte() != syn.seq + 1
             || !connection.is_half_open()
@@ -169,7 +170,7 @@ impl Tracker {
         }
     }
 
-    fn keep_copy(&mut self, now_us: u64, connection: &ForwardedView<'_>, syn: &Segment<'_>) {
+    fn keep_copy(&mut self, now_us: u64, connection: &ForwardedRef<'_>, syn: &Segment<'_>) {
         let Some(opening) = self.opening(connection.id()) else { return };
 
         // There was no copy to send, so this may be the first SYN that the current backend receives.
@@ -182,7 +183,7 @@ impl Tracker {
     }
 
     /// Handles a rejected SYN.
-    pub(super) fn on_refusal(&mut self, now_us: u64, connection: &ForwardedView<'_>) {
+    pub(super) fn on_refusal(&mut self, now_us: u64, connection: &ForwardedRef<'_>) {
         if self.opening(connection.id()).is_some() {
             self.report_failure(now_us, connection.id(), connection.after_failure());
         }
@@ -195,7 +196,7 @@ impl Tracker {
         self.abandon_backend(now_us, id, change);
     }
 
-    pub fn pause(&mut self, now_us: u64, connection: &ForwardedView<'_>, pause_us: u64) {
+    pub fn pause(&mut self, now_us: u64, connection: &ForwardedRef<'_>, pause_us: u64) {
         self.tracks[connection.id() as usize].phase.enter(now_us, State::Refused);
         self.copies.schedule(connection, now_us + pause_us);
     }
@@ -225,7 +226,7 @@ impl Tracker {
     pub(super) fn on_direct_syn_retransmit(
         &mut self,
         now_us: u64,
-        connection: &ForwardedView<'_>,
+        connection: &ForwardedRef<'_>,
     ) -> Disposition {
         let Some(opening) = self.opening(connection.id()) else { return Disposition::Step };
         opening.syn_at = Tick::at(now_us);
@@ -261,7 +262,7 @@ impl Tracker {
     pub fn retransmit_syn(
         &mut self,
         now_us: u64,
-        connection: &ForwardedView<'_>,
+        connection: &ForwardedRef<'_>,
     ) -> Option<SynPacket> {
         let due_us = self.opening(connection.id())?.next_due_us(now_us, connection);
         self.copies.schedule(connection, due_us).cloned()
@@ -290,14 +291,14 @@ impl Tracker {
                 return;
             }
             if due_us <= now_us
-                && let Some(connection) = shard.forwarded_view(id)
+                && let Some(connection) = shard.forwarded().connection(id)
             {
                 self.time_out_syn(now_us, &connection);
             }
         }
     }
 
-    fn time_out_syn(&mut self, now_us: u64, connection: &ForwardedView<'_>) {
+    fn time_out_syn(&mut self, now_us: u64, connection: &ForwardedRef<'_>) {
         let id = connection.id();
         if self.changes.iter().any(|(other, _)| *other == id) {
             return;

@@ -5,7 +5,7 @@
 
 use engine::seq::SeqNumber;
 use engine::settings::Keepalive;
-use engine::shard::{ForwardedView, Shard, Why};
+use engine::shard::{ForwardedRef, Shard, Why};
 
 use super::super::mirror::PASS_US;
 use super::phase::{Open, Opening, Phase, Tick};
@@ -64,17 +64,17 @@ impl Track {
             Phase::Vacant | Phase::Closed { .. } => None,
             Phase::Aborted(aborted) => self.due_while_aborted(now_us, aborted),
             Phase::Unproven(unproven) => {
-                self.due_while_unproven(now_us, unproven, &shard.forwarded_view(id)?)
+                self.due_while_unproven(now_us, unproven, &shard.forwarded().connection(id)?)
             }
             Phase::Opening(opening) => {
-                self.due_while_opening(now_us, opening, &shard.forwarded_view(id)?)
+                self.due_while_opening(now_us, opening, &shard.forwarded().connection(id)?)
             }
             Phase::Open(open) if open.probed_at.age_us(now_us) < QUICK_INTERVAL_US => None,
             Phase::Open(_) if self.may_be_in_syn_sent(now_us) => None,
             Phase::Open(_) if self.quick_left > 0 => Some(Notice::QuickProbe),
             Phase::Open(open) if open.active_at.age_us(now_us) < SUSPECT_US => None,
             Phase::Open(open) => {
-                self.due_while_silent(now_us, open, &shard.forwarded_view(id)?, shard)
+                self.due_while_silent(now_us, open, &shard.forwarded().connection(id)?, shard)
             }
         }
     }
@@ -89,7 +89,7 @@ impl Track {
         &self,
         now_us: u64,
         opening: &Opening,
-        connection: &ForwardedView<'_>,
+        connection: &ForwardedRef<'_>,
     ) -> Option<Notice> {
         let waited_us = opening.waiting_since.age_us(now_us);
         if waited_us < QUICK_INTERVAL_US {
@@ -122,7 +122,7 @@ impl Track {
         &self,
         now_us: u64,
         open: &Open,
-        connection: &ForwardedView<'_>,
+        connection: &ForwardedRef<'_>,
         shard: &Shard,
     ) -> Option<Notice> {
         let silent_us = open.active_at.age_us(now_us);
@@ -184,7 +184,7 @@ impl Track {
     /// Returns whether to evict a direct connection that the client has closed. Connections that the backend also seems
     /// to have closed are evicted first.
     fn should_evict(&self, shard: &Shard) -> bool {
-        let eighths = 8 * shard.forwarded_count() / shard.forwarded_entries().1.max(1);
+        let eighths = 8 * shard.forwarded().count() / shard.forwarded().entries().1.max(1);
         eighths >= if self.backend_seems_closed() { 4 } else { 7 }
     }
 
@@ -246,7 +246,7 @@ impl Track {
         now_us: u64,
         notice: Notice,
         may_probe_backend: bool,
-        connection: &ForwardedView<'_>,
+        connection: &ForwardedRef<'_>,
     ) -> [Option<Probe>; 2] {
         match &mut self.phase {
             Phase::Opening(opening) if !opening.state.awaits_backend() => {
@@ -288,14 +288,14 @@ impl Track {
         probes
     }
 
-    pub fn probe_for(&self, side: usize, connection: &ForwardedView<'_>) -> Probe {
+    pub fn probe_for(&self, side: usize, connection: &ForwardedRef<'_>) -> Probe {
         let seq = self.expected_by(side, connection).map_or(PLACEHOLDER, |expected| expected - 1);
         let ack = self.probe_ack(side, connection);
         Probe { seq, ack, also_with_timestamps: self.endpoints[side].unanswered }
     }
 
     /// Returns a lower bound on the next sequence number that an endpoint expects, or `None` if it is unknown.
-    pub fn expected_by(&self, side: usize, connection: &ForwardedView<'_>) -> Option<SeqNumber> {
+    pub fn expected_by(&self, side: usize, connection: &ForwardedRef<'_>) -> Option<SeqNumber> {
         let acked = Some(self.endpoints[side].acked).filter(|acked| *acked != UNKNOWN)?;
         let lacks_header = side == BACKEND && acked == connection.first_byte();
         Some(acked - if lacks_header { connection.header().len() as u32 } else { 0 })
@@ -303,7 +303,7 @@ impl Track {
 
     /// Returns the ACK number for a probe. Many TCP stacks process a probe's ACK, so it covers only data that the other
     /// endpoint has acknowledged, except as a last resort before a reset.
-    pub fn probe_ack(&self, side: usize, connection: &ForwardedView<'_>) -> SeqNumber {
+    pub fn probe_ack(&self, side: usize, connection: &ForwardedRef<'_>) -> SeqNumber {
         let acked = self.endpoints[1 - side].acked;
         // A backend that considers the handshake complete stops retransmitting its SYN-ACK.
         let may_lack_syn =
@@ -323,7 +323,7 @@ impl Track {
     }
 
     /// Returns whether the most recent probe was one of the final ones before a reset.
-    fn is_last_probe(&self, connection: &ForwardedView<'_>) -> bool {
+    fn is_last_probe(&self, connection: &ForwardedRef<'_>) -> bool {
         let ordinary = connection.keepalive().probes.saturating_sub(LAST_PROBES).max(1);
         matches!(self.phase, Phase::Open(open) if open.unanswered_keepalives > ordinary)
     }

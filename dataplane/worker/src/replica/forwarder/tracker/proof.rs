@@ -9,7 +9,7 @@
 //! So the backend's bare ACKs pass if the numbers are close. Nothing else does.
 
 use engine::seq::SeqNumber;
-use engine::shard::{ForwardChange, ForwardedView, Why};
+use engine::shard::{ForwardChange, ForwardedRef, Why};
 use engine::wire::segment::Segment;
 use engine::wire::tcp::Flags;
 
@@ -51,7 +51,7 @@ impl Track {
         &self,
         now_us: u64,
         unproven: &Unproven,
-        connection: &ForwardedView<'_>,
+        connection: &ForwardedRef<'_>,
     ) -> Option<Notice> {
         if unproven.contradictions >= MAX_CONTRADICTIONS {
             return Some(Notice::Abort);
@@ -70,7 +70,7 @@ impl Track {
     }
 
     /// An unreachable endpoint gets as much time as on any other connection.
-    fn proof_timeout_us(&self, connection: &ForwardedView<'_>) -> u64 {
+    fn proof_timeout_us(&self, connection: &ForwardedRef<'_>) -> u64 {
         let keepalive = connection.keepalive();
         let keepalive_us = keepalive.idle_us + keepalive.interval_us * u64::from(keepalive.probes);
         let usual_us = keepalive_us.min(connection.idle_timeout_us().unwrap_or(u64::MAX));
@@ -83,7 +83,7 @@ impl Track {
     pub fn request_proof(
         &mut self,
         now_us: u64,
-        connection: &ForwardedView<'_>,
+        connection: &ForwardedRef<'_>,
     ) -> [Option<Probe>; 2] {
         let Phase::Unproven(unproven) = &mut self.phase else { return [None; 2] };
         if unproven.probes == 0 {
@@ -109,7 +109,7 @@ impl Track {
     fn presumed_numbers(
         &self,
         side: usize,
-        connection: &ForwardedView<'_>,
+        connection: &ForwardedRef<'_>,
     ) -> (SeqNumber, SeqNumber) {
         let logged = connection.reported().acked;
         let own = self.endpoints[side];
@@ -148,7 +148,7 @@ impl Track {
         if is_exact { Evidence::Proof } else { Evidence::Plausible }
     }
 
-    fn weigh_reset(&mut self, reset: &Observed, connection: &ForwardedView<'_>) -> Evidence {
+    fn weigh_reset(&mut self, reset: &Observed, connection: &ForwardedRef<'_>) -> Evidence {
         let other = self.endpoints[1 - reset.from];
         let probe_acks = [other.acked, connection.reported().acked[1 - reset.from]];
         if !probe_acks.iter().any(|&ack| reset.seq == ack || reset.seq == ack + MAX_WINDOW) {
@@ -173,7 +173,7 @@ impl Tracker {
         now_us: u64,
         observed: &Observed,
         segment: &Segment<'_>,
-        connection: &ForwardedView<'_>,
+        connection: &ForwardedRef<'_>,
     ) -> Option<Verdict> {
         let id = connection.id();
         let Observed { from, flags, seq, end, .. } = *observed;
@@ -227,7 +227,7 @@ impl Tracker {
     }
 
     /// Continues as after a takeover in which the endpoint `earlier` has already sent a segment.
-    fn confirm(&mut self, now_us: u64, earlier: usize, connection: &ForwardedView<'_>) {
+    fn confirm(&mut self, now_us: u64, earlier: usize, connection: &ForwardedRef<'_>) {
         let id = connection.id();
         let track = &mut self.tracks[id as usize];
         let seq = track.endpoints[earlier].sent;

@@ -5,7 +5,7 @@
 //! that with a RST of its own. Any other replies with an ACK, which reveals the exact number.
 
 use engine::seq::SeqNumber;
-use engine::shard::{ForwardChange, ForwardedView};
+use engine::shard::{ForwardChange, ForwardedRef};
 
 use super::Tracker;
 use super::phase::{Aborted, Phase, Tick};
@@ -65,7 +65,7 @@ impl Track {
 
     /// Returns the ACK number of the latest round's probe. Some TCP stacks ignore a stale ACK, but
     /// reply to one for unsent data (RFC 9293 3.10.7.4), so every second round tries that.
-    fn teardown_ack(&self, side: usize, connection: &ForwardedView<'_>) -> SeqNumber {
+    fn teardown_ack(&self, side: usize, connection: &ForwardedRef<'_>) -> SeqNumber {
         let may_be_stale = self.sees_backend() && self.confidence != Confidence::Complete;
         let is_even_round =
             matches!(self.phase, Phase::Aborted(aborted) if aborted.rounds.is_multiple_of(2));
@@ -74,7 +74,7 @@ impl Track {
         self.probe_ack(side, connection) + lead
     }
 
-    fn teardown_for(&self, side: usize, connection: &ForwardedView<'_>) -> Teardown {
+    fn teardown_for(&self, side: usize, connection: &ForwardedRef<'_>) -> Teardown {
         if !self.endpoints[side].unanswered {
             return Teardown::default();
         }
@@ -118,7 +118,7 @@ impl Tracker {
     pub(in crate::replica::forwarder) fn time_out(
         &mut self,
         now_us: u64,
-        connection: &ForwardedView<'_>,
+        connection: &ForwardedRef<'_>,
     ) -> [Teardown; 2] {
         let track = &mut self.tracks[connection.id() as usize];
         self.proofs.ended += u64::from(track.state() == State::Unproven);
@@ -155,7 +155,7 @@ impl Tracker {
     pub(in crate::replica::forwarder) fn reset_round(
         &mut self,
         now_us: u64,
-        connection: &ForwardedView<'_>,
+        connection: &ForwardedRef<'_>,
     ) -> [Teardown; 2] {
         let may_be_cookie = self.may_be_cookie(connection);
         let track = &mut self.tracks[connection.id() as usize];
@@ -173,7 +173,7 @@ impl Tracker {
     }
 
     /// Responds to a segment of an aborted connection like a host without it (RFC 9293 3.10.7.1).
-    pub(super) fn reject(&mut self, segment: &Observed, connection: &ForwardedView<'_>) -> Verdict {
+    pub(super) fn reject(&mut self, segment: &Observed, connection: &ForwardedRef<'_>) -> Verdict {
         let Observed { from, flags, seq, ack, .. } = *segment;
         let track = &mut self.tracks[connection.id() as usize];
         let mut verdict = Verdict::from(Disposition::Drop);

@@ -1,7 +1,7 @@
 //! Decides what happens to each segment that the [shortcut](Tracker::advance) does not cover.
 
 use engine::seq::SeqNumber;
-use engine::shard::{ForwardChange, ForwardedView, Origin, Shard};
+use engine::shard::{ForwardChange, ForwardedRef, Origin, Shard};
 use engine::wire::icmp_error::{IcmpError, IcmpErrorKind};
 use engine::wire::segment::Segment;
 use engine::wire::tcp::Flags;
@@ -55,7 +55,7 @@ impl Tracker {
     ) -> Verdict {
         let id = origin.id;
         let Some((connection, track)) =
-            shard.forwarded_view(id).zip(self.tracks.get_mut(id as usize))
+            shard.forwarded().connection(id).zip(self.tracks.get_mut(id as usize))
         else {
             return Disposition::Drop.into();
         };
@@ -71,7 +71,7 @@ impl Tracker {
         let is_late_reply = origin.from_backend && connection.pause_us().is_some();
         let is_late_write = !origin.from_backend
             && !segment.payload.is_empty()
-            && shard.outlasts_its_writer(&connection);
+            && shard.forwarded().outlasts_its_writer(&connection);
 
         let observed = Observed::of(origin.from_backend, segment);
         if track.is_older_data(&observed, &connection) {
@@ -102,7 +102,7 @@ impl Tracker {
         now_us: u64,
         mut observed: Observed,
         segment: &Segment<'_>,
-        connection: &ForwardedView<'_>,
+        connection: &ForwardedRef<'_>,
     ) -> Verdict {
         if observed.flags.rst() && self.withholds_reset(&observed, connection) {
             return Disposition::Drop.into();
@@ -154,7 +154,7 @@ impl Tracker {
         now_us: u64,
         action: Action,
         segment: &Segment<'_>,
-        connection: &ForwardedView<'_>,
+        connection: &ForwardedRef<'_>,
     ) -> Option<Verdict> {
         let id = connection.id();
         let disposition = match action {
@@ -190,7 +190,7 @@ impl Tracker {
         now_us: u64,
         origin: Origin,
         Progress { acked: ack, sent: end }: Progress,
-        connection: &ForwardedView<'_>,
+        connection: &ForwardedRef<'_>,
     ) {
         let Some(track) =
             self.tracks.get_mut(origin.id as usize).filter(|track| track.state().is_open())
@@ -209,7 +209,7 @@ impl Tracker {
         &self,
         reset: &Observed,
         event: Event,
-        connection: &ForwardedView<'_>,
+        connection: &ForwardedRef<'_>,
     ) -> Option<Verdict> {
         if !reset.flags.rst() {
             return None;
@@ -246,7 +246,7 @@ impl Tracker {
         &mut self,
         now_us: u64,
         syn: &Segment<'_>,
-        connection: &ForwardedView<'_>,
+        connection: &ForwardedRef<'_>,
     ) -> Disposition {
         let id = connection.id();
         let track = &mut self.tracks[id as usize];
@@ -288,7 +288,7 @@ impl Tracker {
         shard: &Shard,
     ) -> bool {
         let (Some(connection), Some(track)) =
-            (shard.forwarded_view(id), self.tracks.get_mut(id as usize))
+            (shard.forwarded().connection(id), self.tracks.get_mut(id as usize))
         else {
             return false;
         };

@@ -43,7 +43,7 @@ impl Tracker {
         while let Some(&id) = self.lingering.front() {
             if let Phase::Closed { since } = self.tracks[id as usize].phase {
                 let lingers = since.age_us(now_us) < LINGER_US
-                    && self.lingering.len() <= shard.max_lingering();
+                    && self.lingering.len() <= shard.forwarded().max_lingering();
                 if lingers || !self.queue_change(id, ForwardChange::Ended) {
                     return;
                 }
@@ -95,7 +95,7 @@ impl Tracker {
             self.reports_due.push(id);
         }
         let may_lag = self.is_reporting && !track.phase.has_shortcut();
-        if may_lag && let Some(connection) = shard.forwarded(id) {
+        if may_lag && let Some(connection) = shard.forwarded().get(id) {
             self.report_state(id, connection);
         }
 

@@ -3,7 +3,7 @@
 //! Every segment is forwarded, and the endpoints validate it. These numbers affect only the node's view of the state.
 
 use engine::seq::SeqNumber;
-use engine::shard::{ForwardedView, Why};
+use engine::shard::{ForwardedRef, Why};
 use engine::wire::plain::Plain;
 use engine::wire::segment::Segment;
 use engine::wire::tcp::Flags;
@@ -98,7 +98,7 @@ pub(super) enum Sight {
 }
 
 impl Sight {
-    fn of(connection: &ForwardedView<'_>) -> Sight {
+    fn of(connection: &ForwardedRef<'_>) -> Sight {
         if connection.is_direct() { Sight::ClientOnly } else { Sight::BothDirections }
     }
 }
@@ -139,7 +139,7 @@ pub(super) fn is_near(one: SeqNumber, other: SeqNumber) -> bool {
 
 impl Track {
     /// Creates the state for a SYN that was just sent to a backend. `sent` is the sequence number after the SYN.
-    pub fn opened(now_us: u64, connection: &ForwardedView<'_>, sent: SeqNumber) -> Track {
+    pub fn opened(now_us: u64, connection: &ForwardedRef<'_>, sent: SeqNumber) -> Track {
         let sight = Sight::of(connection);
         let state = if sight == Sight::ClientOnly { State::SynReceived } else { State::SynSent };
 
@@ -150,7 +150,7 @@ impl Track {
     }
 
     /// Reconstructs a connection's state from what the previous primary has logged.
-    pub fn inherited(now_us: u64, idle_us: u64, connection: &ForwardedView<'_>) -> Track {
+    pub fn inherited(now_us: u64, idle_us: u64, connection: &ForwardedRef<'_>) -> Track {
         let sight = Sight::of(connection);
         let logged = connection.reported();
         // A direct connection that was closed without a logged reason may still be in use.
@@ -298,7 +298,7 @@ impl Track {
         &mut self,
         now_us: u64,
         segment: &Observed,
-        connection: &ForwardedView<'_>,
+        connection: &ForwardedRef<'_>,
     ) -> Event {
         let Observed { from, flags, .. } = *segment;
         if from == CLIENT && flags.syn() && !flags.ack() && !flags.rst() {
@@ -369,7 +369,7 @@ impl Track {
     fn observe_handshake(
         &mut self,
         segment: &Observed,
-        connection: &ForwardedView<'_>,
+        connection: &ForwardedRef<'_>,
     ) -> Option<Event> {
         let Observed { from, flags, ack, .. } = *segment;
         if from != BACKEND || !self.state().is_handshake() {
@@ -427,7 +427,7 @@ impl Track {
         Event::OneFinAcked
     }
 
-    fn observe_reset(&mut self, segment: &Observed, connection: &ForwardedView<'_>) -> Event {
+    fn observe_reset(&mut self, segment: &Observed, connection: &ForwardedRef<'_>) -> Event {
         let from = segment.from;
         let seq = segment.seq;
         let sender = self.endpoints[from];

@@ -37,7 +37,7 @@ fn locate(pools: &[PoolSettings], shard: &Shard, command: &Command) -> Option<(u
         }
     };
     let by_name = named.and_then(|(index, pool)| {
-        let mut backends = (0..).zip(shard.backends_of(index));
+        let mut backends = (0..).zip(shard.pools().backends_of(index));
         Some((index, backends.find(|(backend, counts)| is_named(pool, *backend, counts))?.0))
     });
 
@@ -93,20 +93,20 @@ impl<N: Nic> Replica<N> {
         let weight = recorded.map_or(configured, |weight| weight.set);
 
         let change = BackendChange::Weight(weight);
-        (shard.backends_of(pool).nth(backend.into())?.weight != weight).then_some(BackendUpdate {
-            pool,
-            backend,
-            change,
-            ends: false,
-        })
+        (shard.pools().backends_of(pool).nth(backend.into())?.weight != weight)
+            .then_some(BackendUpdate { pool, backend, change, ends: false })
     }
 
     /// Returns the commands that make the record agree with the first shard.
     pub(super) fn observe_commands(&self, recorded: &Commands) -> Vec<Command> {
         let shard = self.shards.slots.first().map(|slot| &slot.shard);
         let mut in_effect = Vec::new();
-        for (pool, backends) in
-            self.config.shard.pools.iter().zip(shard.into_iter().flat_map(Shard::backends))
+        for (pool, backends) in self
+            .config
+            .shard
+            .pools
+            .iter()
+            .zip(shard.into_iter().flat_map(|shard| shard.pools().backends()))
         {
             for ((index, config), counts) in (0..).zip(&pool.backends).zip(backends) {
                 if counts.weight != config.weight {

@@ -144,7 +144,7 @@ impl<N: Nic> Replica<N> {
 
     fn next_recorded_pool(&self, index: usize) -> Option<u16> {
         let Decisions { orders, held, .. } = &self.decisions;
-        self.shards.slots[index].shard.unrecorded_pools().find(|pool| {
+        self.shards.slots[index].shard.pools().unrecorded().find(|pool| {
             orders.as_ref().is_none_or(|orders| {
                 orders.is_settled
                     && !held.contains(pool)

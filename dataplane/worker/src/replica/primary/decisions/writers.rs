@@ -31,7 +31,7 @@ fn backends<'a>(
     index: u16,
     pool: &'a PoolSettings,
 ) -> impl Iterator<Item = (u16, &'a BackendConfig, Option<SocketAddr>)> {
-    let all = (0..).zip(&pool.backends).zip(shard.backends_of(index));
+    let all = (0..).zip(&pool.backends).zip(shard.pools().backends_of(index));
     all.map(|((backend, config), counts)| (backend, config, address_of(config, &counts)))
 }
 
@@ -112,7 +112,7 @@ impl<N: Nic> Replica<N> {
 
                 // Until this node's term is recorded, another node could start with an earlier record.
                 let must_wait = (is_held(config) || is_new && self.decisions.is_cold)
-                    && self.shards.slots[index].shard.unrecorded_pools().all(|it| it != pool);
+                    && self.shards.slots[index].shard.pools().unrecorded().all(|it| it != pool);
                 let input = Input::AwaitRecord { pool, keeps_writer: false };
                 if !is_done || must_wait && !self.log_and_step(index, now, input, io) {
                     return false;
@@ -138,7 +138,7 @@ impl<N: Nic> Replica<N> {
         let config = &settings.pools[usize::from(pool)];
         let entry = entry_of(writers, &settings.pools, config);
 
-        let marks = self.shards.slots[index].shard.marks().filter(|own| own.pool == pool);
+        let marks = self.shards.slots[index].shard.pools().marks().filter(|own| own.pool == pool);
         for own in Vec::from_iter(marks) {
             let new = match is_new && self.decisions.is_cold {
                 true => first_mark(own, config, entry, writers),
@@ -174,7 +174,7 @@ impl<N: Nic> Replica<N> {
             });
         let Some((backend, backend_config, address)) = found else { return true };
         let writer = Endpoint::from(address.unwrap_or(recorded.address));
-        let is_writer = shard.writer_address(pool) == Some(writer);
+        let is_writer = shard.pools().writer_address(pool) == Some(writer);
 
         // Otherwise the backend whose name is resolved first would replace the writer.
         if address.is_none() {
@@ -198,7 +198,7 @@ impl<N: Nic> Replica<N> {
     /// Returns whether the record has the writer and the stale marks of a pool in the shard at `index`.
     pub(super) fn is_recorded(&self, index: usize, pool: u16, writers: &Writers) -> bool {
         let config = self.config.shard.pools.get(usize::from(pool)).filter(|it| it.needs_record());
-        let own = self.shards.slots[index].shard.writer_address(pool).map(SocketAddr::from);
+        let own = self.shards.slots[index].shard.pools().writer_address(pool).map(SocketAddr::from);
         let has_writer = config.is_none_or(|config| {
             let entry = writers.pools.get(&config.name);
             entry.is_some_and(|entry| entry.writer.as_ref().map(|writer| writer.address) == own)
@@ -236,7 +236,7 @@ impl<N: Nic> Replica<N> {
         for (index, pool) in (0..).zip(pools).filter(|(_, pool)| pool.needs_record()) {
             let chosen = choice.filter(|(pool, _)| *pool == index).map(|(_, backend)| backend);
             let is_held = self.decisions.held.contains(&index) && chosen.is_none();
-            let own = shard.writer_address(index).map(SocketAddr::from);
+            let own = shard.pools().writer_address(index).map(SocketAddr::from);
             let previous = entry_of(recorded, pools, pool).and_then(|entry| entry.writer.clone());
 
             let writer = match backends(shard, index, pool).find(|(backend, _, address)| {

@@ -2,36 +2,22 @@
 
 use std::ops::Deref;
 
-use super::super::Shard;
 use crate::forwarded::{ForwardChange, ForwardReport, Forwarded};
 use crate::group::view;
 use crate::pool::RetryRules;
 use crate::settings::Keepalive;
+use crate::shard::Shard;
 use crate::time::Instant;
 
 /// A forwarded connection, together with the settings and limits that apply to it.
 #[derive(Clone, Copy)]
-pub struct ForwardedView<'a> {
-    shard: &'a Shard,
-    id: u32,
-    connection: &'a Forwarded,
+pub struct ForwardedRef<'a> {
+    pub(super) shard: &'a Shard,
+    pub(super) id: u32,
+    pub(super) connection: &'a Forwarded,
 }
 
-impl Shard {
-    #[inline(always)]
-    #[must_use]
-    pub fn forwarded_view(&self, id: u32) -> Option<ForwardedView<'_>> {
-        Some(ForwardedView { shard: self, id, connection: self.forwarded(id)? })
-    }
-
-    /// Returns whether a retry has removed this connection so that its next SYN can join a queue.
-    #[must_use]
-    pub fn queues_forwarded(&self, removed: &Forwarded) -> bool {
-        self.forwarding.queued.position(&removed.client, removed.first_byte).is_some()
-    }
-}
-
-impl ForwardedView<'_> {
+impl ForwardedRef<'_> {
     #[inline(always)]
     #[must_use]
     pub fn id(&self) -> u32 {
@@ -69,7 +55,7 @@ impl ForwardedView<'_> {
     #[inline]
     #[must_use]
     pub fn reported(&self) -> ForwardReport {
-        self.shard.forwarded_total(self.id)
+        self.shard.forwarded().total(self.id)
     }
 
     /// Returns the shard time of the client's SYN.
@@ -80,12 +66,12 @@ impl ForwardedView<'_> {
 
     #[must_use]
     pub fn idle_timeout_us(&self) -> Option<u64> {
-        self.shard.forwarded_timeouts(self.id).0
+        self.shard.forwarded().timeouts(self.id).0
     }
 
     #[must_use]
     pub fn keepalive(&self) -> Keepalive {
-        self.shard.forwarded_timeouts(self.id).1
+        self.shard.forwarded().timeouts(self.id).1
     }
 
     /// Returns how long a backend may take to respond to the SYN, or 0 if the pool no longer exists.
@@ -155,7 +141,7 @@ impl ForwardedView<'_> {
     }
 }
 
-impl Deref for ForwardedView<'_> {
+impl Deref for ForwardedRef<'_> {
     type Target = Forwarded;
 
     #[inline(always)]
@@ -164,8 +150,8 @@ impl Deref for ForwardedView<'_> {
     }
 }
 
-impl std::fmt::Debug for ForwardedView<'_> {
+impl std::fmt::Debug for ForwardedRef<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_tuple("ForwardedView").field(&self.id).field(self.connection).finish()
+        f.debug_tuple("ForwardedRef").field(&self.id).field(self.connection).finish()
     }
 }
