@@ -28,8 +28,11 @@ impl Handshakes {
             busy |= group.replica.finish_handshakes(&mut self.queue, now_us, io);
         }
         while !self.queue.is_full()
-            && let Some(group) = rotation(self.next_group, groups.len())
-                .find(|&group| groups[group].replica.submit_handshake(&mut self.queue))
+            && let Some(group) = rotation(self.next_group, groups.len()).find(|&group| {
+                let replica = &mut groups[group].replica;
+                replica.may_log_handshakes()
+                    && replica.tls.submit(&replica.stepper, &mut self.queue)
+            })
         {
             (self.next_group, busy) = (group + 1, true);
         }

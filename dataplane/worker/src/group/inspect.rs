@@ -32,12 +32,15 @@ impl<N: Nic> Group<N> {
                     drop(reply_to.try_send(self.connections(index, now_us)));
                 }
                 Query::Clients(cursor, reply_to) => {
-                    drop(reply_to.try_send(clients::chunk(&self.replica.shards.slots, cursor)));
+                    drop(
+                        reply_to
+                            .try_send(clients::chunk(&self.replica.stepper.shards.slots, cursor)),
+                    );
                 }
                 Query::Backends(cursor, reply_to) => {
                     let vips = &io.ports.lan.local.vips;
                     drop(reply_to.try_send(backends::chunk(
-                        &self.replica.shards.slots,
+                        &self.replica.stepper.shards.slots,
                         vips,
                         cursor,
                     )));
@@ -60,7 +63,7 @@ impl<N: Nic> Group<N> {
                     let _gone = reply_to.try_send(accepted);
                 }
                 Query::Candidate((pool, backend), address, reply_to) => {
-                    let checks = &self.replica.config.checks;
+                    let checks = &self.replica.stepper.config.checks;
                     checks.set_candidate(pool, backend, address);
                     let _gone = reply_to.try_send(checks.candidate_result(pool, backend, address));
                 }
@@ -76,7 +79,7 @@ impl<N: Nic> Group<N> {
                     let _gone = reply_to.try_send(self.replica.choose_backend(backend));
                 }
                 Query::Settings(settings, reply_to) => {
-                    self.replica.register_settings(settings);
+                    self.replica.stepper.shards.known.add(settings);
                     let _gone = reply_to.try_send(());
                 }
                 Query::Misfit(new, reply_to) => {
@@ -104,7 +107,7 @@ impl<N: Nic> Group<N> {
                     let _gone = reply_to.try_send(ports.map(|port| port.peers_seen_us).collect());
                 }
                 Query::Keys(keys, reply_to) => {
-                    self.replica.log.change_keys(keys);
+                    self.replica.stepper.log.change_keys(keys);
                     let _gone = reply_to.try_send(());
                 }
             }
@@ -131,7 +134,7 @@ impl<N: Nic> Group<N> {
     }
 
     fn summary(&self, now_us: u64, io: &Io<N>) -> Summary {
-        let channels = &self.replica.log.channels;
+        let channels = &self.replica.stepper.log.channels;
         let sessions = channels.iter().map(|channel| SessionSummary {
             peer: channel.peer,
             channel: channel.number,
@@ -139,9 +142,9 @@ impl<N: Nic> Group<N> {
         });
         let sessions_open = channels.iter().filter(|channel| channel.session.is_open()).count();
         let unconfirmed = channels.iter().map(|channel| channel.session.unconfirmed_since_us());
-        let (logged, committed) = self.replica.log.logged_and_committed();
+        let (logged, committed) = self.replica.stepper.log.logged_and_committed();
 
-        let conflict = self.replica.ownership.conflict.as_ref();
+        let conflict = self.replica.stepper.ownership.conflict.as_ref();
         let conflicting_host = conflict.and_then(|conflict| conflict.conflicting_host(now_us));
 
         let Ports { lan, links, .. } = &io.ports;
@@ -152,7 +155,7 @@ impl<N: Nic> Group<N> {
         }
 
         // A worker's groups share its counters and events, so only the first group reports them.
-        let group = self.replica.ownership.group;
+        let group = self.replica.stepper.ownership.group;
         let counters = if group == 0 { counters } else { Counters::default() };
         let events_lost = if group == 0 { io.events.lost() } else { 0 };
 
@@ -160,19 +163,19 @@ impl<N: Nic> Group<N> {
             worker: io.index,
             group,
             directive: self.replica.directive,
-            settings: self.replica.shards.known.current,
-            serving: self.replica.ownership.serves(),
+            settings: self.replica.stepper.shards.known.current,
+            serving: self.replica.stepper.ownership.serves(),
             counters,
-            gate_len: self.replica.log.gate.len(),
-            gate: *self.replica.log.gate.counters(),
+            gate_len: self.replica.stepper.log.gate.len(),
+            gate: *self.replica.stepper.log.gate.counters(),
             sessions: sessions.collect(),
             sessions_open,
             unconfirmed_since_us: unconfirmed.fold(None, earliest),
             logged: logged.0,
             committed: committed.0,
-            shards: self.replica.shards.slots.iter().map(shard_summary).collect(),
+            shards: self.replica.stepper.shards.slots.iter().map(shard_summary).collect(),
             neighbors: io.ports.lan.neighbors.known(),
-            transfer_pause_ns: self.replica.transfer_pause_ns,
+            transfer_pause_ns: self.replica.stepper.log.transfer_pause_ns,
             events_lost,
             conflict: conflicting_host,
             findings: self.monitor.findings(now_us, &self.replica).collect(),
@@ -182,9 +185,9 @@ impl<N: Nic> Group<N> {
     }
 
     fn unanswered(&self, now_us: u64) -> Vec<Unanswered> {
-        let shards = &self.replica.shards;
+        let shards = &self.replica.stepper.shards;
         let mut all = Vec::new();
-        for slot in shards.slots.iter().filter(|_| self.replica.ownership.serves()) {
+        for slot in shards.slots.iter().filter(|_| self.replica.stepper.ownership.serves()) {
             let now = shards.time_of(slot, now_us, true);
             let latest = [slot.shard.pools().unanswered_transparent(), slot.tracker.unanswered];
             for (flow, at) in latest.into_iter().flatten() {
@@ -197,13 +200,14 @@ impl<N: Nic> Group<N> {
 
     /// Lists the connections at `cursor`. Each shard's forwarded connections follow its other ones.
     fn connections(&self, cursor: ListCursor, now_us: u64) -> ConnectionsChunk {
-        let serves = self.replica.ownership.serves();
-        let Some(slot) = self.replica.shards.slots.get(cursor.shard) else {
+        let serves = self.replica.stepper.ownership.serves();
+        let Some(slot) = self.replica.stepper.shards.slots.get(cursor.shard) else {
             return forwarded::chunk(&self.replica, cursor, now_us, 0, false);
         };
 
         // A shard's clock does not advance while the shard is idle.
-        let lag_us = self.replica.shards.time_of(slot, now_us, serves).since_us(slot.shard.now());
+        let lag_us =
+            self.replica.stepper.shards.time_of(slot, now_us, serves).since_us(slot.shard.now());
         if cursor.forwarded {
             return forwarded::chunk(&self.replica, cursor, now_us, lag_us, serves);
         }
@@ -226,7 +230,7 @@ impl<N: Nic> Group<N> {
                 false => ListCursor { from: 0, forwarded: true, ..cursor },
             };
         }
-        let next = Some(next).filter(|next| next.shard < self.replica.shards.slots.len());
+        let next = Some(next).filter(|next| next.shard < self.replica.stepper.shards.slots.len());
         ConnectionsChunk { connections, forwarded: Vec::new(), next }
     }
 }
@@ -319,27 +323,27 @@ fn listed_connection(shard: &Shard, client: ConnectionInfo, lag_us: u64) -> List
 
 impl<N: Nic> Group<N> {
     pub fn shards(&self) -> impl Iterator<Item = &Shard> {
-        self.replica.shards.slots.iter().map(|slot| &slot.shard)
+        self.replica.stepper.shards.slots.iter().map(|slot| &slot.shard)
     }
 
     /// Returns the number of received log bytes that have not been applied yet.
     #[must_use]
     pub fn pending_log_bytes(&self) -> usize {
-        self.replica.log.channels.iter().map(|channel| channel.log.len()).sum()
+        self.replica.stepper.log.channels.iter().map(|channel| channel.log.len()).sum()
     }
 
     #[must_use]
     pub fn flood_buffer_len(&self) -> usize {
-        self.replica.flood_buffer.len()
+        self.replica.flood.buffer.len()
     }
 
     /// Returns copies of the shards with the entire received log applied, as after an immediate takeover, or `None` if
     /// the log cannot be applied. This is slow.
     #[must_use]
     pub fn preview_takeover(&self) -> Option<Vec<Shard>> {
-        let mut copies: Shards<N::Frame> = Shards::empty(self.replica.config.shard.shards);
-        copies.known = self.replica.shards.known.clone();
-        for slot in &self.replica.shards.slots {
+        let mut copies: Shards<N::Frame> = Shards::empty(self.replica.stepper.config.shard.shards);
+        copies.known = self.replica.stepper.shards.known.clone();
+        for slot in &self.replica.stepper.shards.slots {
             let (config, content) = slot.shard.current_settings();
             let mut bytes = Vec::new();
             slot.shard.save(&mut bytes);
@@ -352,7 +356,8 @@ impl<N: Nic> Group<N> {
 
     fn apply_to(&self, copies: &mut Shards<N::Frame>) -> Result<(), Fault> {
         let mut counters = Counters::default();
-        for channel in self.replica.log.channels.iter().filter(|channel| channel.exchange.is_none())
+        for channel in
+            self.replica.stepper.log.channels.iter().filter(|channel| channel.exchange.is_none())
         {
             let (mut log, mut tail) = (channel.log.clone(), Tail::disabled());
             apply_log(&mut log, &mut tail, copies, u64::MAX, &mut counters)?;

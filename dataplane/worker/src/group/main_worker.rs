@@ -33,13 +33,13 @@ impl MainWorker {
     ) -> contract::Directive {
         replica.check_flooding(now_us, io);
         if let Some((address, mac)) = control_plane.take_conflict() {
-            io.handle_claim(&mut replica.ownership, now_us, address, mac);
+            io.handle_claim(&mut replica.stepper.ownership, now_us, address, mac);
         }
         let report = self.collect_report(now_us, gap_us, checks, replica, io);
 
-        let group = replica.ownership.group;
+        let group = replica.stepper.ownership.group;
         if replica.has_observation()
-            && let Some(observation) = replica.take_observation()
+            && let Some(observation) = replica.decisions.take_observation(&replica.stepper)
         {
             control_plane.observe(group.into(), observation);
         }
@@ -52,8 +52,8 @@ impl MainWorker {
         let directive = control_plane.poll(now_us, group.into(), &report, &mut send);
 
         let secrets = control_plane.link_secrets(group.into());
-        if *secrets != replica.log.secrets {
-            replica.log.secrets.clone_from(secrets);
+        if *secrets != replica.stepper.log.secrets {
+            replica.stepper.log.secrets.clone_from(secrets);
             replica.mailbox.publish_secrets(secrets);
         }
         if let Some(orders) = control_plane.take_orders(group.into()) {
@@ -81,7 +81,7 @@ impl MainWorker {
         let quiesced = report.quiesce_id != 0 && report.quiesce_id == replica.directive.quiesce;
         let was_quiesced = std::mem::replace(&mut self.was_quiesced, quiesced);
 
-        let Ownership { claim, conflict, group, .. } = &replica.ownership;
+        let Ownership { claim, conflict, group, .. } = &replica.stepper.ownership;
         let conflict = conflict.as_ref();
         let shards = || io.ports.lan.local.layout.shards_of(*group).len() as u16;
         let forwards = replica.routed.is_some()
@@ -113,7 +113,7 @@ impl MainWorker {
             forwards,
             holds_shards: report.has_role,
             remembers: replica.mailbox.remembered().is_worth_keeping(),
-            has_writers: replica.has_writers,
+            has_writers: replica.reload.has_writers,
         }
     }
 }

@@ -19,7 +19,7 @@ use crate::monitor::overload::OverloadWatch;
 use crate::monitor::unserved::Unserved;
 use crate::nic::Nic;
 use crate::query::Query;
-use crate::replica::{Replica, State};
+use crate::replica::{Replica, State, Stepper};
 
 use self::backend_scans::BackendScans;
 use self::main_worker::MainWorker;
@@ -46,9 +46,9 @@ impl<N: Nic> Group<N> {
         io: &Io<N>,
     ) -> Group<N> {
         let monitor = Monitor::new(
-            io.index == MAIN_WORKER && replica.ownership.group == 0,
+            io.index == MAIN_WORKER && replica.stepper.ownership.group == 0,
             &io.node,
-            &replica.config.checks,
+            &replica.stepper.config.checks,
         );
         let main = MainWorker::default();
         let overload = OverloadWatch::default();
@@ -59,7 +59,7 @@ impl<N: Nic> Group<N> {
     /// Records that the poll loop stalled for longer than the detection timeout.
     pub(crate) fn note_stall(&mut self, now_us: u64, for_us: u64) {
         self.replica.mailbox.record_stall(for_us);
-        self.replica.ownership.trusted = false;
+        self.replica.stepper.ownership.trusted = false;
         self.stalled_until_us = now_us;
     }
 
@@ -85,7 +85,7 @@ impl<N: Nic> Group<N> {
             ),
             None => {
                 let Some((published_us, directive)) = self.replica.mailbox.read() else { return };
-                self.replica.mailbox.read_secrets(&mut self.replica.log.secrets);
+                self.replica.mailbox.read_secrets(&mut self.replica.stepper.log.secrets);
                 if let Some(orders) = self.replica.mailbox.take_orders() {
                     self.replica.decisions.set_orders(orders);
                 }
@@ -94,7 +94,7 @@ impl<N: Nic> Group<N> {
                 (fresh && published_us >= self.stalled_until_us, directive)
             }
         };
-        self.replica.ownership.trusted = trusted;
+        self.replica.stepper.ownership.trusted = trusted;
         self.replica.apply_directive(now_us, directive, io);
     }
 
@@ -110,22 +110,22 @@ impl<N: Nic> Group<N> {
             State::Following => replica.follow(now_us, io),
             State::Applying { .. } | State::Ready => {
                 replica.take_over(now_us, io);
-                if replica.ownership.serves() {
+                if replica.stepper.ownership.serves() {
                     replica.serve(now_us, io);
                 }
                 true
             }
-            State::Serving => replica.ownership.serves() && replica.serve(now_us, io),
+            State::Serving => replica.stepper.ownership.serves() && replica.serve(now_us, io),
         };
         let has_passed = replica.routed.is_some() && replica.poll_routed(now_us, io);
-        replica.log.send(now_us, io);
+        replica.stepper.log.send(now_us, io);
         busy || has_passed
     }
 
     /// Returns whether the shards are serving clients, with the settings and the decisions that are in effect.
     #[must_use]
     pub fn is_stepping(&self) -> bool {
-        self.replica.ownership.serves() && !self.replica.blocked
+        self.replica.stepper.ownership.serves() && !self.replica.blocked
     }
 
     pub(crate) fn has_queries(&self) -> bool {
@@ -134,13 +134,13 @@ impl<N: Nic> Group<N> {
 
     pub(crate) fn housekeeping(&mut self, now_us: u64, io: &mut Io<N>) {
         self.handle_queries(now_us, io);
-        self.replica.end_unused_leases();
-        self.replica.log.resolve_peers(now_us, io);
+        self.replica.stepper.end_unused_leases();
+        self.replica.stepper.log.resolve_peers(now_us, io);
         self.overload.poll(now_us, &mut self.replica, io);
         self.unserved.poll(now_us, &self.replica, io);
 
         let is_reloading = self.replica.upcoming_checks().is_some()
-            || !Arc::ptr_eq(&self.monitor.findings, &self.replica.config.checks);
+            || !Arc::ptr_eq(&self.monitor.findings, &self.replica.stepper.config.checks);
         if is_reloading || self.scans.is_due(now_us) {
             self.scan_backends(now_us, io);
         }
@@ -153,7 +153,7 @@ impl<N: Nic> Group<N> {
         self.monitor.sync_shards(now_us, &mut self.replica, io);
 
         // A shard's queue holds only a few commands, so further changes may be waiting.
-        let Replica { shards, config, .. } = &self.replica;
+        let Stepper { shards, config, .. } = &self.replica.stepper;
         if shards.slots.iter().all(|slot| slot.commands.is_empty()) {
             let backends = config.shard.pools.iter().map(|pool| pool.backends.len()).sum();
             self.scans.pause(now_us, backends);
@@ -162,16 +162,17 @@ impl<N: Nic> Group<N> {
 
     /// Copies the node-wide state that only the first group can observe.
     pub(crate) fn sync_from_first_group(&mut self, first: &Replica<N>) {
-        let ownership = &mut self.replica.ownership;
+        let ownership = &mut self.replica.stepper.ownership;
         if let (true, Some(own), Some(first)) =
-            (ownership.vips.is_empty(), &mut ownership.conflict, &first.ownership.conflict)
+            (ownership.vips.is_empty(), &mut ownership.conflict, &first.stepper.ownership.conflict)
         {
             own.served_elsewhere_us = first.served_elsewhere_us;
         }
     }
 
     pub(crate) fn next_deadline_us(&self, io: &Io<N>) -> Option<u64> {
-        let Replica { ownership, log, shards, mailbox, .. } = &self.replica;
+        let Replica { stepper: Stepper { ownership, log, shards, .. }, mailbox, .. } =
+            &self.replica;
         let serves = ownership.serves();
         let sessions = log.channels.iter().map(|channel| channel.session.next_deadline_us());
         let conflict = ownership.conflict.as_ref().filter(|_| !ownership.is_silent());

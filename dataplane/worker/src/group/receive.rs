@@ -14,6 +14,7 @@ use crate::mailbox::worker_of_channel;
 use crate::nic::{BURST, Frame, Nic, RxChecksum, vlan};
 use crate::replica::flood::{FRAMES_PER_ITERATION, NextBuffered};
 use crate::replica::shards::Waiting;
+use crate::replica::{Replica, State};
 
 use super::Group;
 
@@ -45,7 +46,7 @@ impl<N: Nic> Group<N> {
             return;
         };
         for frame in frames.take() {
-            if is_addressed_to(&frame, self.replica.ownership.vmac) {
+            if is_addressed_to(&frame, self.replica.stepper.ownership.vmac) {
                 io.counters.lan_rx_bytes += frame.bytes().len() as u64;
                 io.counters.passed_on += 1;
                 lan.forward(now_us, frame, from, to, &mut io.counters);
@@ -65,22 +66,16 @@ impl<N: Nic> Group<N> {
     ) {
         let buffers = self.replica.is_buffering();
         let common_case =
-            !buffers && self.replica.ownership.serves() && !self.replica.stops_pools();
+            !buffers && self.replica.stepper.ownership.serves() && !self.replica.stops_pools();
         let mode = RxMode { buffers, common_case };
-        if common_case
-            && self
-                .replica
-                .shards
-                .slots
-                .first()
-                .is_some_and(|slot| slot.shard.connections().is_large())
-        {
+        let first = self.replica.stepper.shards.slots.first();
+        if common_case && first.is_some_and(|slot| slot.shard.connections().is_large()) {
             self.prefetch_connections(frames);
         }
         let selected = io.ports.lan.tap.as_ref().map_or(0, |tap| tap.select(frames));
         if selected != 0 {
             self.capture(now_us, mode, selected, frames, io);
-        } else if common_case && self.replica.has_forwarded() {
+        } else if common_case && self.replica.stepper.has_forwarded() {
             self.forward_burst(now_us, frames, io);
         } else {
             frames.drain(..).for_each(|frame| self.receive_lan_frame(now_us, mode, frame, io));
@@ -114,10 +109,10 @@ impl<N: Nic> Group<N> {
     #[inline(always)]
     fn receive_lan_frame(&mut self, now_us: u64, mode: RxMode, frame: N::Frame, io: &mut Io<N>) {
         io.counters.lan_rx_bytes += frame.bytes().len() as u64;
-        if mode.buffers && is_for_service(frame.bytes(), self.replica.ownership.vmac) {
+        if mode.buffers && is_for_service(frame.bytes(), self.replica.stepper.ownership.vmac) {
             self.replica.mailbox.record_clients_seen(now_us);
-            let at_us = self.replica.flood_buffer.earliest_arrival_us(now_us);
-            return self.replica.buffer_frame(at_us, frame, io);
+            let at_us = self.replica.flood.buffer.earliest_arrival_us(now_us);
+            return self.replica.flood.buffer_frame(at_us, frame, io);
         }
         let checksum = frame.rx_checksum();
         let unhandled = if mode.common_case {
@@ -132,16 +127,20 @@ impl<N: Nic> Group<N> {
 
     /// Processes some frames from the flood buffer, or drops expired ones. Returns whether any were pending.
     pub(crate) fn drain_flood_buffer(&mut self, now_us: u64, io: &mut Io<N>) -> bool {
-        if !self.replica.ownership.serves() {
-            self.replica.expire_buffered(now_us);
+        let Replica { state, stepper, flood, .. } = &mut self.replica;
+        if !stepper.ownership.serves() {
+            if *state != State::Serving {
+                flood.buffer.expire(now_us);
+            }
             return false;
         }
-        if self.replica.flood_buffer.is_empty() {
-            self.replica.end_reinjection(now_us, io);
+        if flood.buffer.is_empty() {
+            flood.end_reinjection(stepper.ownership.group, now_us, io);
             return false;
         }
+
         for _ in 0..FRAMES_PER_ITERATION {
-            match self.replica.next_buffered(io) {
+            match self.replica.flood.next_buffered(&mut self.replica.stepper.shards, io) {
                 NextBuffered::None => break,
                 NextBuffered::Done => {}
                 NextBuffered::Frame(frame, checksum) => {
@@ -163,7 +162,7 @@ impl<N: Nic> Group<N> {
 
     /// Prefetches the connection state for a burst, so that the cache misses overlap.
     fn prefetch_connections(&self, frames: &[N::Frame]) {
-        let shards = &self.replica.shards;
+        let shards = &self.replica.stepper.shards;
         let mut lookups: ArrayVec<(&Shard, Place), BURST> = ArrayVec::new();
         for frame in frames {
             let packet = frame.bytes().get(ethernet::HEADER_LEN..).unwrap_or_default();
@@ -188,11 +187,13 @@ impl<N: Nic> Group<N> {
         frames: &mut ArrayVec<N::Frame, BURST>,
         io: &mut Io<N>,
     ) {
-        let candidates = self.replica.find_forwarded(frames, &io.ports.lan.local);
+        let candidates = self.replica.stepper.find_forwarded(frames, &io.ports.lan.local);
         for (frame, candidate) in frames.drain(..).zip(&candidates) {
             let len = frame.bytes().len() as u64;
             let unhandled = match *candidate {
-                Some(candidate) => self.replica.forward_candidate(now_us, frame, candidate, io),
+                Some(candidate) => {
+                    self.replica.stepper.forward_candidate(now_us, frame, candidate, io)
+                }
                 None => Some(frame),
             };
             match unhandled {
@@ -221,12 +222,12 @@ impl<N: Nic> Group<N> {
         let Some(segment) = common_case_segment(
             frame.bytes(),
             checksum,
-            &replica.ownership.vmac,
+            &replica.stepper.ownership.vmac,
             &io.ports.lan.local,
         ) else {
             return Some(frame);
         };
-        let shards = &replica.shards;
+        let shards = &replica.stepper.shards;
         let found = shards.index_of(shards.of_hash(segment.hash())).and_then(|index| {
             Some((index, shards.slots.get(index)?.shard.connections().find_plain(&segment)?))
         });
@@ -234,7 +235,7 @@ impl<N: Nic> Group<N> {
 
         let end = ethernet::HEADER_LEN + segment.packet.len();
         frame.truncate(end);
-        replica.accept(index, Waiting { frame, slot: connection }, io);
+        replica.stepper.accept(index, Waiting { frame, slot: connection }, &replica.directive, io);
         None
     }
 
@@ -254,32 +255,40 @@ impl<N: Nic> Group<N> {
         // A frame that a peer has passed on is addressed to the node, and has not crossed this host.
         if let Class::Segment { is_syn: true, ref packet, .. } = class
             && io.syns.is_open()
-            && (replica.routed.is_none() || is_addressed_to(&frame, replica.ownership.vmac))
+            && (replica.routed.is_none() || is_addressed_to(&frame, replica.stepper.ownership.vmac))
         {
-            io.syns.record(&frame.bytes()[packet.clone()], replica.ownership.serves());
+            io.syns.record(&frame.bytes()[packet.clone()], replica.stepper.ownership.serves());
         }
 
         match class {
             Class::Drop(reason) => reason.count(&mut io.counters),
-            Class::Arp(packet) => io.handle_arp(&mut replica.ownership, now_us, path, &packet),
+            Class::Arp(packet) => {
+                io.handle_arp(&mut replica.stepper.ownership, now_us, path, &packet)
+            }
             Class::Neighbor { from, service, message } => {
-                let ownership = &mut replica.ownership;
+                let ownership = &mut replica.stepper.ownership;
                 io.handle_neighbor_message(ownership, now_us, path, from, service, &message);
             }
-            Class::ListenerQuery => io.report_groups(&replica.ownership, path),
+            Class::ListenerQuery => io.report_groups(&replica.stepper.ownership, path),
 
             // In routed mode, any node may receive the service's packets.
             Class::Segment { .. } | Class::IcmpError { .. } | Class::Icmp { service: true }
-                if replica.should_pass() =>
+                if let Some(routed) = &mut replica.routed
+                    && !replica.stepper.ownership.serves() =>
             {
-                replica.queue_for_primary(now_us, frame, io)
+                routed.push(now_us, frame, &replica.stepper.ownership, &mut io.counters)
             }
-            Class::Passed { payload } => replica.receive_passed(now_us, path, frame, payload, io),
+            Class::Passed { payload } => match &mut replica.routed {
+                Some(routed) => {
+                    routed.receive(&mut replica.stepper, now_us, path, frame, payload, io)
+                }
+                None => io.counters.drop_udp_port += 1,
+            },
             Class::Icmp { service } => {
-                io.handle_icmp(&replica.ownership, now_us, path, frame, service)
+                io.handle_icmp(&replica.stepper.ownership, now_us, path, frame, service)
             }
             Class::IcmpError { packet } => {
-                replica.queue_icmp_error(now_us, path, frame, packet, io)
+                replica.stepper.queue_icmp_error(now_us, path, frame, packet, io)
             }
 
             Class::Control { source, payload, .. } => {
@@ -287,7 +296,7 @@ impl<N: Nic> Group<N> {
                 if io.index != MAIN_WORKER {
                     return io.hand_off(MAIN_WORKER, path, frame);
                 }
-                let group = replica.ownership.group.into();
+                let group = replica.stepper.ownership.group.into();
                 io.control_frames.push(ControlFrame { group, path, frame, payload });
             }
             Class::Session { peer, channel, payload, bundle, .. } => {
@@ -297,20 +306,21 @@ impl<N: Nic> Group<N> {
                 }
                 let datagram = &mut frame.bytes_mut()[payload];
                 let dropped = &mut io.counters.drop_session_datagram;
-                replica.log.receive(now_us, (peer, channel), datagram, bundle, dropped);
+                replica.stepper.log.receive(now_us, (peer, channel), datagram, bundle, dropped);
             }
 
             Class::ToNode { flow, packet } => self.monitor.receive(&flow, packet, frame, io),
             Class::Segment { hash, port, packet, .. } => {
                 frame.truncate(packet.end);
-                if !replica.ownership.serves() {
+                if !replica.stepper.ownership.serves() {
                     replica.receive_while_inactive(now_us, hash, port, frame, io);
                 } else if !replica.may_be_ours(port) {
-                    io.refuse_segment(&replica.ownership, now_us, &frame, packet);
+                    io.refuse_segment(&replica.stepper.ownership, now_us, &frame, packet);
                 } else if let Some(frame) = replica.unless_stopped(hash, frame, io)
-                    && let Some(frame) = replica.forward_any(now_us, hash, frame, packet, io)
+                    && let Some(frame) =
+                        replica.stepper.forward_any(now_us, hash, frame, packet, io)
                 {
-                    replica.route(hash, frame, io);
+                    replica.stepper.route(hash, frame, &replica.directive, io);
                 }
             }
         }

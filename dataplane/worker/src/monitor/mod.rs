@@ -157,7 +157,7 @@ impl<F: Frame> Monitor<F> {
         replica: &mut Replica<N>,
         io: &mut Io<N>,
     ) {
-        let findings = replica.upcoming_checks().unwrap_or(&replica.config.checks);
+        let findings = replica.upcoming_checks().unwrap_or(&replica.stepper.config.checks);
         if !Arc::ptr_eq(&self.findings, findings) {
             self.reconfigure(now_us, findings, io);
         }
@@ -174,7 +174,7 @@ impl<F: Frame> Monitor<F> {
 
         // Skip a shard that has not applied the current configuration yet, since its pool indices
         // may differ.
-        let Shards { slots, known, .. } = &replica.shards;
+        let Shards { slots, known, .. } = &replica.stepper.shards;
         let slot = slots.first().filter(|slot| slot.settings == known.current);
         if io.index == MAIN_WORKER
             && let Some(slot) = slot
@@ -189,7 +189,7 @@ impl<F: Frame> Monitor<F> {
             }
         }
         if let Some(slot) = slot {
-            self.report_first_failures(now_us, &slot.shard, replica.ownership.serves(), io);
+            self.report_first_failures(now_us, &slot.shard, replica.stepper.ownership.serves(), io);
         }
 
         let all_applied = replica.apply_findings(&self.findings, io, |command, check, io| {
@@ -252,7 +252,8 @@ impl<F: Frame> Monitor<F> {
         replica: &Replica<N>,
     ) -> impl Iterator<Item = Finding> {
         let is_down = |pool, backend| {
-            Some(replica.shards.slots.first()?.shard.pools().backends_of(pool).nth(backend)?.down)
+            let pools = replica.stepper.shards.slots.first()?.shard.pools();
+            Some(pools.backends_of(pool).nth(backend)?.down)
         };
         let checker = self.checker.iter().filter(|_| replica.upcoming_checks().is_none());
         checker.flat_map(move |checker| checker.prober.findings(now_us, is_down))

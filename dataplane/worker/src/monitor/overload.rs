@@ -72,9 +72,9 @@ impl OverloadWatch {
         }
         self.next_poll_us = now_us + POLL_INTERVAL_US;
 
-        let slots = replica.shards.slots.iter();
+        let slots = replica.stepper.shards.slots.iter();
         let evicted = slots.map(|slot| slot.shard.stats().silent_evictions).sum();
-        if !replica.ownership.serves() {
+        if !replica.stepper.ownership.serves() {
             self.evicted = evicted;
             return;
         }
@@ -86,7 +86,7 @@ impl OverloadWatch {
             self.check_evictions(now_us, evicted),
         ];
         for event in events.into_iter().flatten() {
-            io.events.emit_for_group(replica.ownership.group, now_us, event);
+            io.events.emit_for_group(replica.stepper.ownership.group, now_us, event);
         }
     }
 
@@ -96,19 +96,21 @@ impl OverloadWatch {
         replica: &mut Replica<N>,
         max_wait_us: u64,
     ) -> Option<Event> {
-        let wait_us = std::mem::take(&mut replica.shards.overload.longest_wait_ns) / NS_PER_US;
+        let wait_us =
+            std::mem::take(&mut replica.stepper.shards.overload.longest_wait_ns) / NS_PER_US;
         if wait_us <= max_wait_us {
             return None;
         }
 
         // Backlogs that have emptied meanwhile were caused by a single pause.
-        let slots = replica.shards.slots.iter().filter(|slot| !slot.backlog.is_empty());
+        let slots = replica.stepper.shards.slots.iter().filter(|slot| !slot.backlog.is_empty());
         let (_, service) = slots.map(|slot| slot.backlog.longest()).max()?;
         self.input.record(now_us, service).then_some(Event::Overloaded { service })
     }
 
     fn check_buffers<N: Nic>(&mut self, now_us: u64, replica: &Replica<N>) -> Option<Event> {
-        let shortage = replica.shards.slots.iter().find_map(|slot| slot.shard.buffer_shortage())?;
+        let shortage =
+            replica.stepper.shards.slots.iter().find_map(|slot| slot.shard.buffer_shortage())?;
         let event = Event::BuffersLow {
             service: shortage.service,
             is_service_limit: shortage.is_service_limit,

@@ -69,8 +69,8 @@ impl Unserved {
     /// Polls the shards for newly refused clients if the interval has elapsed. Only the active node
     /// reports them, because a backup's counters merely mirror the primary's.
     pub fn poll<N: Nic>(&mut self, now_us: u64, replica: &Replica<N>, io: &mut Io<N>) {
-        let slots = &replica.shards.slots;
-        let settings = replica.shards.known.current;
+        let slots = &replica.stepper.shards.slots;
+        let settings = replica.stepper.shards.known.current;
         let basis = (settings, slots.len());
         let is_due = now_us >= self.next_poll_us || basis != self.basis;
         // During a reload, the shards disagree on the indices of services and pools.
@@ -85,7 +85,7 @@ impl Unserved {
         }
         self.count(slots);
 
-        let serves = replica.ownership.serves();
+        let serves = replica.stepper.ownership.serves();
         for (index, tally) in self.tallies.iter_mut().enumerate() {
             let clients = tally.count.saturating_sub(tally.handled);
             let increase = Increase { settings, tally: index, clients };
@@ -97,7 +97,7 @@ impl Unserved {
 
         if io.index == MAIN_WORKER {
             self.collect(settings);
-            self.emit(now_us, replica.ownership.group, io);
+            self.emit(now_us, replica.stepper.ownership.group, io);
         }
     }
 

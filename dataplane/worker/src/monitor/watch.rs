@@ -54,7 +54,8 @@ impl Watch {
         replica: &Replica<N>,
         io: &mut Io<N>,
     ) {
-        let (serves, follows) = (replica.ownership.serves(), replica.state == State::Following);
+        let (serves, follows) =
+            (replica.stepper.ownership.serves(), replica.state == State::Following);
         for ((index, check), watched) in findings.checks.iter().enumerate().zip(&mut self.pools) {
             let pool = check.pool;
             let all_down = findings.all_are_down(index);
@@ -62,7 +63,7 @@ impl Watch {
                 io.events.emit(now_us, Event::PoolDown { pool });
             }
             watched.is_down = serves && all_down;
-            if !(follows && all_down && replica.has_backend_up(pool)) {
+            if !(follows && all_down && replica.stepper.has_backend_up(pool)) {
                 (watched.unreachable_since_us, watched.is_reported) = (None, false);
                 continue;
             }

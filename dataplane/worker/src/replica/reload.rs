@@ -10,11 +10,13 @@
 
 use std::sync::Arc;
 
+use engine::ledger::Ledger;
 use engine::pool::unchecked;
 use engine::settings::Settings;
 use engine::shard::Input;
 use engine::time::Instant;
 
+use super::Stepper;
 use crate::checks::Findings;
 use crate::config::GroupConfig;
 use crate::io::Io;
@@ -24,22 +26,85 @@ use crate::nic::Nic;
 use super::Replica;
 use super::primary::backup_backends::pools_on_backups;
 use super::primary::early::LastSent;
-use super::primary::step::Now;
 use super::shards::{FOREIGN_SETTINGS, Shards, Slot};
+use crate::replica::stepper::Now;
 
 /// How long a reload may wait for the first results of its health checks, unless they are allowed to be slower.
 const FIRST_RESULTS_US: u64 = 2_000_000;
 
 /// The directive's settings, until the worker has switched to them.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Upcoming {
+struct Upcoming {
     number: u64,
     since_us: u64,
 }
 
-impl Upcoming {
-    pub fn new(now_us: u64, number: u64) -> Upcoming {
-        Upcoming { number, since_us: now_us }
+#[derive(Debug)]
+pub(crate) struct Reload {
+    upcoming: Option<Upcoming>,
+    /// Some shards may need to switch to new settings before their next step.
+    pub(super) is_due: bool,
+    /// Whether the current settings have a pool with a single writer or a standby.
+    pub has_writers: bool,
+}
+
+impl Reload {
+    pub fn new(config: &GroupConfig) -> Reload {
+        Reload { upcoming: None, is_due: false, has_writers: config.has_writers() }
+    }
+
+    pub(super) fn announce(&mut self, now_us: u64, number: u64) {
+        self.upcoming = Some(Upcoming { number, since_us: now_us });
+    }
+
+    /// Switches all shards of a primary to the current settings, and aborts downloads whose files are missing. Returns
+    /// false if some shards must wait for a later iteration. They must not be stepped until this succeeds.
+    pub(super) fn sync<N: Nic>(
+        &mut self,
+        stepper: &mut Stepper<N>,
+        now: Now,
+        io: &mut Io<N>,
+    ) -> bool {
+        let settings = stepper.shards.settings_to_log(&stepper.config);
+        let unchecked = match &settings {
+            Some(new) => unchecked::bitmap(&new.config, new.checks.not_passed()),
+            None => Vec::new(),
+        };
+
+        for index in 0..stepper.shards.slots.len() {
+            loop {
+                let shard = &stepper.shards.slots[index].shard;
+                let Some(service) = shard.services_without_files().next() else { break };
+                if !stepper.log_and_step(index, now, Input::EndDownloads(service), io) {
+                    return false;
+                }
+            }
+
+            let Some(settings) = &settings else { continue };
+            if stepper.shards.slots[index].settings == settings.number {
+                continue;
+            }
+            let had_clients = stepper.shards.slots[index].shard.pools().has_sticky_clients();
+            let on_backups = pools_on_backups(&stepper.shards.slots[index].shard);
+            if !stepper.log_and_step(index, now, settings.as_input(&unchecked), io) {
+                return false;
+            }
+            stepper.shards.slots[index].apply_settings(
+                now.shard,
+                settings.number,
+                &settings.config,
+            );
+            stepper.shards.slots[index].leave_backups(&on_backups, settings);
+
+            // Dropping the sticky clients of all shards at once could delay the heartbeats.
+            if had_clients {
+                return false;
+            }
+        }
+
+        self.is_due = false;
+        stepper.shards.drop_old_settings();
+        true
     }
 }
 
@@ -49,6 +114,34 @@ impl<F> Shards<F> {
         if self.slots.iter().all(|slot| slot.settings == self.known.current) {
             self.known.drop_older();
         }
+    }
+
+    /// Replaces the worker's shards, and preserves the known settings.
+    pub(super) fn replace(&mut self, shards: Shards<F>, ledger: &Arc<Ledger>) {
+        let known = std::mem::take(&mut self.known);
+        *self = shards;
+        for slot in &mut self.slots {
+            slot.settings = known.current;
+            slot.shard.membership().share_clients(ledger);
+        }
+        self.known = known;
+    }
+
+    /// Returns the settings that the shards must use, or `None` if they keep their initial ones.
+    fn settings_to_log(&self, config: &GroupConfig) -> Option<Arc<LoadedSettings>> {
+        let Shards { slots, known, .. } = self;
+        if let Some(current) = known.find(known.current) {
+            return Some(Arc::clone(current));
+        }
+
+        // The initial settings have no number that a backup would know, but a converted shard has
+        // no backup yet.
+        let is_converted = slots.iter().any(|slot| slot.settings == FOREIGN_SETTINGS);
+        if !is_converted {
+            return None;
+        }
+        let GroupConfig { shard: config, content, checks } = config.clone();
+        Some(Arc::new(LoadedSettings { number: 0, config, content, checks }))
     }
 }
 
@@ -67,115 +160,38 @@ impl<F> Slot<F> {
 }
 
 impl<N: Nic> Replica<N> {
-    /// Registers settings that later log records may refer to.
-    pub fn register_settings(&mut self, settings: Arc<LoadedSettings>) {
-        self.shards.known.add(settings);
-    }
-
     pub fn upcoming_checks(&self) -> Option<&Arc<Findings>> {
-        Some(&self.shards.known.find(self.upcoming?.number)?.checks)
+        Some(&self.stepper.shards.known.find(self.reload.upcoming?.number)?.checks)
     }
 
     /// Switches to the upcoming settings, unless they still wait for their checks and that is not `urgent`. Returns
     /// whether the worker now has the directive's settings.
     pub fn switch_when_checked(&mut self, now_us: u64, urgent: bool) -> bool {
-        let Some(Upcoming { number, since_us }) = self.upcoming else { return true };
+        let Some(Upcoming { number, since_us }) = self.reload.upcoming else { return true };
         let waits = |checks: &Arc<Findings>| {
             now_us < since_us + checks.first_results_us().max(FIRST_RESULTS_US)
                 && checks.lacks_results()
         };
         if urgent || !self.upcoming_checks().is_some_and(waits) {
-            self.upcoming = None;
+            self.reload.upcoming = None;
             self.change_settings(number);
         }
-        self.upcoming.is_none()
+        self.reload.upcoming.is_none()
     }
 
     /// Switches the node to the settings with this number. Existing shards switch when the change is logged.
     fn change_settings(&mut self, number: u64) {
-        let Some(settings) = self.shards.known.find(number) else { return };
+        let Some(settings) = self.stepper.shards.known.find(number) else { return };
         let (shard, content) = (Arc::clone(&settings.config), Arc::clone(&settings.content));
         let checks = Arc::clone(&settings.checks);
         self.tls.configure(&shard.services);
-        self.config = GroupConfig { shard, content, checks };
-        self.has_writers = self.config.has_writers();
+        self.stepper.config = GroupConfig { shard, content, checks };
+        self.reload.has_writers = self.stepper.config.has_writers();
         // Existing connections, on any worker, may use ports on which the new settings have no service.
         self.mailbox.keep_ports();
-        self.shards.known.current = number;
-        self.shards.drop_old_settings();
+        self.stepper.shards.known.current = number;
+        self.stepper.shards.drop_old_settings();
         self.preallocated = None;
-        self.settings_due = true;
-    }
-
-    /// Replaces the worker's shards, and preserves the known settings.
-    pub(super) fn replace_shards(&mut self, shards: Shards<N::Frame>) {
-        let known = std::mem::take(&mut self.shards.known);
-        self.shards = shards;
-        for slot in &mut self.shards.slots {
-            slot.settings = known.current;
-            slot.shard.membership().share_clients(&self.ledger);
-        }
-        self.shards.known = known;
-    }
-
-    /// Switches all shards of a primary to the current settings, and aborts downloads whose files are missing. Returns
-    /// false if some shards must wait for a later iteration. They must not be stepped until this succeeds.
-    pub(super) fn sync_settings(&mut self, now: Now, io: &mut Io<N>) -> bool {
-        let settings = self.settings_to_log();
-        let unchecked = match &settings {
-            Some(new) => unchecked::bitmap(&new.config, new.checks.not_passed()),
-            None => Vec::new(),
-        };
-
-        for index in 0..self.shards.slots.len() {
-            loop {
-                let shard = &self.shards.slots[index].shard;
-                let Some(service) = shard.services_without_files().next() else { break };
-                if !self.log_and_step(index, now, Input::EndDownloads(service), io) {
-                    return false;
-                }
-            }
-
-            let Some(settings) = &settings else { continue };
-            if self.shards.slots[index].settings == settings.number {
-                continue;
-            }
-            let had_clients = self.shards.slots[index].shard.pools().has_sticky_clients();
-            let on_backups = pools_on_backups(&self.shards.slots[index].shard);
-            if !self.log_and_step(index, now, settings.as_input(&unchecked), io) {
-                return false;
-            }
-            self.shards.slots[index].apply_settings(now.shard, settings.number, &settings.config);
-            self.shards.slots[index].leave_backups(&on_backups, settings);
-
-            // Dropping the sticky clients of all shards at once could delay the heartbeats.
-            if had_clients {
-                return false;
-            }
-        }
-
-        self.settings_due = false;
-        self.decisions.note_change();
-        // A pool that the reload has added must get its marks before its first client.
-        self.next_staleness_us = 0;
-        self.shards.drop_old_settings();
-        true
-    }
-
-    /// Returns the settings that the shards must use, or `None` if they keep their initial ones.
-    fn settings_to_log(&self) -> Option<Arc<LoadedSettings>> {
-        let Shards { slots, known, .. } = &self.shards;
-        if let Some(current) = known.find(known.current) {
-            return Some(Arc::clone(current));
-        }
-
-        // The initial settings have no number that a backup would know, but a converted shard has
-        // no backup yet.
-        let is_converted = slots.iter().any(|slot| slot.settings == FOREIGN_SETTINGS);
-        if !is_converted {
-            return None;
-        }
-        let GroupConfig { shard: config, content, checks } = self.config.clone();
-        Some(Arc::new(LoadedSettings { number: 0, config, content, checks }))
+        self.reload.is_due = true;
     }
 }

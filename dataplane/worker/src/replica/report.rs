@@ -12,10 +12,11 @@ use crate::nic::Nic;
 
 impl<N: Nic> Replica<N> {
     pub fn report(&self, io: &Io<N>) -> WorkerReport {
-        let log = &self.log;
+        let log = &self.stepper.log;
         let all_open = log.channels.iter().all(|channel| channel.session.is_open());
-        let shards_held = if self.incoming.is_idle() { self.shards.slots.len() } else { 0 };
-        let refused_log = matches!(self.fault, Some(Fault::Refused { .. }))
+        let shards_held =
+            if self.follower.incoming.is_idle() { self.stepper.shards.slots.len() } else { 0 };
+        let refused_log = matches!(self.follower.fault, Some(Fault::Refused { .. }))
             || log.channels.iter().any(|channel| channel.session.is_out_of_sync());
 
         // A transfer is settled once the joining node also has the log of all packets that were
@@ -30,7 +31,8 @@ impl<N: Nic> Replica<N> {
             .is_some_and(|(transfer, channel)| transfer.is_complete(channel.session.confirmed()));
 
         let majority = self.directive.majority;
-        let frozen = self.state == State::Following && majority.frozen && self.fault.is_none();
+        let frozen =
+            self.state == State::Following && majority.frozen && self.follower.fault.is_none();
         let may_remove = match self.state {
             State::Serving => log.may_remove_backups(),
             // No packet has been released yet, so removal is safe. A node that is silent after a
@@ -41,10 +43,10 @@ impl<N: Nic> Replica<N> {
 
         WorkerReport {
             unconfirmed_since_us: self.unconfirmed_since_us(),
-            first_packet_us: self.first_packet_us,
-            last_kick_us: self.kicks.last_us,
+            first_packet_us: self.takeover.first_packet_us,
+            last_kick_us: self.takeover.last_kick_us,
             session_open: match self.state {
-                State::Joining | State::Following => all_open && self.fault.is_none(),
+                State::Joining | State::Following => all_open && self.follower.fault.is_none(),
                 State::Serving => all_open,
                 State::Spare | State::Applying { .. } | State::Ready => false,
             },
@@ -59,7 +61,7 @@ impl<N: Nic> Replica<N> {
             transferred_bytes: joiner.map_or(0, |(_, channel)| channel.session.confirmed_bytes()),
             refused_log,
             log_applied: log.is_applied(),
-            mismatch: match self.fault {
+            mismatch: match self.follower.fault {
                 Some(Fault::Mismatch(mismatch)) => Some(mismatch),
                 _ => None,
             },
@@ -69,7 +71,7 @@ impl<N: Nic> Replica<N> {
     /// Returns, for each peer, the time since which this node has been waiting for its confirmation.
     fn unconfirmed_since_us(&self) -> [Option<u64>; MAX_PEERS] {
         let mut since_us = [None; MAX_PEERS];
-        let outgoing = self.log.channels.iter().filter(|_| self.state == State::Serving);
+        let outgoing = self.stepper.log.channels.iter().filter(|_| self.state == State::Serving);
         for Channel { peer, session, .. } in outgoing {
             since_us[peer.as_usize()] = session.unconfirmed_since_us();
         }

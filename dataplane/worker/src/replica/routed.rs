@@ -15,12 +15,14 @@ use contract::{Path, PeerIndex};
 use engine::wire::ethernet;
 
 use super::Replica;
+use super::Stepper;
 use super::primary::egress::Held;
+use super::shards::Shards;
 use crate::counters::Counters;
-use crate::io::Io;
 use crate::io::held::weight_of;
 use crate::io::passing::{self, Kind};
 use crate::io::port::is_addressed_to;
+use crate::io::{Io, Ownership};
 use crate::nic::{BURST, Frame, Nic};
 
 /// The capacity of the queue, and the most SYNs that are held.
@@ -79,70 +81,49 @@ impl<F: Frame> Routed<F> {
             _ => self.held_syns.push_back(syn),
         }
     }
-}
 
-impl<N: Nic> Replica<N> {
-    /// Returns whether a packet for a VIP must [wait for a primary](Self::queue_for_primary).
-    #[inline]
-    pub fn should_pass(&self) -> bool {
-        self.routed.is_some() && !self.ownership.serves()
-    }
-
-    pub fn queue_for_primary(&mut self, now_us: u64, frame: N::Frame, io: &mut Io<N>) {
-        match &mut self.routed {
-            Some(routed) if self.ownership.trusted => {
-                routed.insert(routed.queue.len(), now_us, frame, &mut io.counters)
-            }
+    /// Queues a frame for the primary.
+    pub fn push(&mut self, now_us: u64, frame: F, ownership: &Ownership, counters: &mut Counters) {
+        if ownership.trusted {
+            self.insert(self.queue.len(), now_us, frame, counters);
+        } else {
             // After a stall, the age of a frame is unknown.
-            _ => io.counters.drop_role_ended += 1,
+            counters.drop_role_ended += 1;
         }
     }
 
     /// Returns the input that the shards have not processed to the queue, because this node is no longer the primary.
-    pub(super) fn requeue_input(&mut self, io: &mut Io<N>) {
-        let Some(routed) = &mut self.routed else { return };
-        io.counters.drop_role_ended += routed.held_syns.drain(..).len() as u64;
-        for slot in &mut self.shards.slots {
+    pub(super) fn requeue_input(&mut self, shards: &mut Shards<F>, counters: &mut Counters) {
+        counters.drop_role_ended += self.held_syns.drain(..).len() as u64;
+        for slot in &mut shards.slots {
             slot.screened = 0;
             for waiting in slot.waiting.drain(..).rev() {
-                routed.insert(0, routed.served_us, waiting.frame, &mut io.counters);
+                self.insert(0, self.served_us, waiting.frame, counters);
             }
         }
     }
 
-    /// Drops the expired frames, and returns a burst of the others if this node can serve them.
-    pub fn take_queued(&mut self, now_us: u64, io: &mut Io<N>) -> ArrayVec<N::Frame, BURST> {
-        let count = if self.takes_queued() { BURST } else { 0 };
-        let Some(routed) = &mut self.routed else { return ArrayVec::new() };
-        routed.expire(now_us, &mut io.counters);
-        (0..count).map_while(|_| routed.pop()).collect()
-    }
-
-    fn takes_queued(&self) -> bool {
-        self.ownership.serves() && !self.is_quiescing() && self.can_accept_burst()
-    }
-
     /// Handles the datagram at `payload` within `frame`.
-    pub fn receive_passed(
+    pub fn receive<N: Nic<Frame = F>>(
         &mut self,
+        stepper: &mut Stepper<N>,
         now_us: u64,
         path: Path,
-        frame: N::Frame,
+        frame: F,
         payload: Range<usize>,
         io: &mut Io<N>,
     ) {
-        let Some(routed) = &self.routed else { return io.counters.drop_udp_port += 1 };
-        let (kind, body) = match routed.key.open(&frame.bytes()[payload]) {
+        let (kind, body) = match self.key.open(&frame.bytes()[payload]) {
             None => return io.counters.drop_unauthentic += 1,
             Some((Kind::Samples { shard }, _))
-                if !self.ownership.in_service || shard >= self.config.shard.shards =>
+                if !stepper.ownership.in_service || shard >= stepper.config.shard.shards =>
             {
                 return;
             }
             Some((Kind::Samples { shard }, samples)) => {
-                return match self.shards.slot_mut(shard) {
+                return match stepper.shards.slot_mut(shard) {
                     Some(slot) => io.counters.samples_in += slot.track_samples(now_us, samples),
-                    None => io.hand_off(self.shards.owner_of(shard), path, frame),
+                    None => io.hand_off(stepper.shards.owner_of(shard), path, frame),
                 };
             }
             Some(opened) => opened,
@@ -160,28 +141,45 @@ impl<N: Nic> Replica<N> {
             copy.set_unfinished(mss);
         }
         io.counters.passed_in += 1;
-        self.queue_for_primary(now_us, copy, io);
+        self.push(now_us, copy, &stepper.ownership, &mut io.counters);
+    }
+}
+
+impl<N: Nic> Replica<N> {
+    /// Drops the expired frames, and returns a burst of the others if this node can serve them.
+    pub fn take_queued(&mut self, now_us: u64, io: &mut Io<N>) -> ArrayVec<N::Frame, BURST> {
+        let count = if self.takes_queued() { BURST } else { 0 };
+        let Some(routed) = &mut self.routed else { return ArrayVec::new() };
+        routed.expire(now_us, &mut io.counters);
+        (0..count).map_while(|_| routed.pop()).collect()
+    }
+
+    fn takes_queued(&self) -> bool {
+        self.stepper.ownership.serves() && !self.is_quiescing() && self.can_accept_burst()
     }
 
     /// Returns whether any SYN must wait, or is still waiting.
     pub(super) fn holds_syns(&self) -> bool {
-        self.log.holds_syns
+        self.stepper.log.holds_syns
             || self.routed.as_ref().is_some_and(|routed| !routed.held_syns.is_empty())
     }
 
     /// Returns the primary, unless the link has too much to send already.
-    pub(super) fn passes_to(&self, io: &Io<N>) -> Option<PeerIndex> {
+    fn passes_to(&self, io: &Io<N>) -> Option<PeerIndex> {
         self.directive.routed?.passes_to.filter(|_| io.ports.links[0].backlog() < 2 * BURST)
     }
 
     /// Does this iteration's work for routed mode. Returns whether there was any, or more is pending.
     #[inline(never)]
     pub fn poll_routed(&mut self, now_us: u64, io: &mut Io<N>) -> bool {
-        let is_busy = self.scan_mirrors(now_us, io);
+        let recipient = self.passes_to(io);
+        let Some(routed) = &mut self.routed else { return false };
+        let is_busy = routed.scan_mirrors(&mut self.stepper, recipient, now_us, io);
+
         let (primary, takes_queued) = (self.passes_to(io), self.takes_queued());
         let Some(routed) = &mut self.routed else { return false };
         let Io { ports, counters, .. } = io;
-        if self.ownership.serves() && !self.log.holds_syns {
+        if self.stepper.ownership.serves() && !self.stepper.log.holds_syns {
             for syn in routed.held_syns.drain(..) {
                 ports.lan.send_ip(now_us, syn.frame, syn.remote, counters);
             }
@@ -194,7 +192,7 @@ impl<N: Nic> Replica<N> {
         let Some(primary) = primary else { return is_busy || has_frames && takes_queued };
         for _ in 0..BURST {
             let Some(frame) = routed.pop() else { break };
-            if !is_addressed_to(&frame, self.ownership.vmac)
+            if !is_addressed_to(&frame, self.stepper.ownership.vmac)
                 && self.directive.forward_to != Some(primary)
             {
                 counters.drop_not_serving += 1;
@@ -217,6 +215,9 @@ impl<N: Nic> Replica<N> {
     }
 
     pub fn routed_deadline_us(&self) -> Option<u64> {
-        self.routed.as_ref().filter(|_| self.has_forwarded()).map(|routed| routed.next_scan_us)
+        self.routed
+            .as_ref()
+            .filter(|_| self.stepper.has_forwarded())
+            .map(|routed| routed.next_scan_us)
     }
 }

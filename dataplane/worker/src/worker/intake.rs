@@ -141,7 +141,9 @@ impl<N: Nic, S: ControlPlane> Worker<N, S> {
             }
         }
 
-        self.groups.iter_mut().for_each(|group| group.replica.set_behind(is_behind));
+        for group in &mut self.groups {
+            group.replica.stepper.shards.overload.is_behind = is_behind;
+        }
         self.io.ports.lan_idle = self.intake.ahead.is_empty() && !self.any(Replica::is_diverting);
         has_received
     }
@@ -149,7 +151,7 @@ impl<N: Nic, S: ControlPlane> Worker<N, S> {
     /// Moves the NIC's frames to the read-ahead queue. Returns whether that is full.
     fn read_ahead(&mut self, now_us: u64, frames: &mut Burst<N::Frame>) -> bool {
         // Only a node that serves has backlogs, and a backup must know when a flooded frame arrived.
-        if !self.any(Replica::has_backlogs) {
+        if !self.any(|replica| replica.stepper.has_backlogs(&replica.directive)) {
             return false;
         }
 

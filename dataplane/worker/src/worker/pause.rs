@@ -102,7 +102,7 @@ impl<N: Nic, S: ControlPlane> Worker<N, S> {
             timeout_us =
                 timeout_us.min(if is_stuck { STUCK_POLL_US } else { node.idle.sleep_us.into() });
         }
-        if self.any(|replica| !replica.flood_buffer.is_empty()) {
+        if self.any(|replica| !replica.flood.buffer.is_empty()) {
             timeout_us = timeout_us.min(MAX_BUFFERING_WAIT_US);
         }
         let mut watches_lan = !self.any(|replica| !replica.can_accept_burst());
@@ -120,7 +120,7 @@ impl<N: Nic, S: ControlPlane> Worker<N, S> {
     /// Returns the remaining time for which the LAN port is not polled, so that a batch can form.
     pub(super) fn lan_pause_us(&self, now_us: u64) -> u64 {
         match self.moderation.pause_us(now_us) {
-            1.. if self.any(|replica| replica.log.awaits_tap()) => 0,
+            1.. if self.any(|replica| replica.stepper.log.awaits_tap()) => 0,
             pause_us => pause_us,
         }
     }

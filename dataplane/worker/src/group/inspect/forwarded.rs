@@ -15,7 +15,7 @@ pub(super) fn chunk<N: Nic>(
     lag_us: u64,
     serves: bool,
 ) -> ConnectionsChunk {
-    let slots = &replica.shards.slots;
+    let slots = &replica.stepper.shards.slots;
     let mut chunk = ConnectionsChunk { connections: Vec::new(), forwarded: Vec::new(), next: None };
     let Some(slot) = slots.get(cursor.shard) else { return chunk };
     let connections = slot.shard.forwarded().list(cursor.from).take(CONNECTIONS_PER_CHUNK);

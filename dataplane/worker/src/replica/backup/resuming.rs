@@ -28,13 +28,14 @@ impl<N: Nic> Replica<N> {
     /// Moves the shards to the group's store, unless they are invalid.
     pub(in crate::replica) fn remember_shards(&mut self, now_us: u64) {
         let store = self.mailbox.remembered();
-        let Some(first) = self.shards.slots.first().filter(|_| !store.has_diverged()) else {
+        let Some(first) = self.stepper.shards.slots.first().filter(|_| !store.has_diverged())
+        else {
             return;
         };
 
-        let time = self.shards.time_of(first, now_us, self.state == State::Serving);
+        let time = self.stepper.shards.time_of(first, now_us, self.state == State::Serving);
         store.set_latest(Latest { common: CommonState::of(&first.shard), time, at_us: now_us });
-        for slot in self.shards.slots.drain(..) {
+        for slot in self.stepper.shards.slots.drain(..) {
             store.insert(slot.shard, slot.settings);
         }
     }
@@ -55,16 +56,17 @@ impl<N: Nic> Replica<N> {
             self.install_fresh_shards(placement, io);
             // The backends may still have the connections of any earlier primary, and a pair forgets its epochs.
             let strides = 1 + (io.node.incarnation.0 % MAX_STRIDES) as u16;
-            for slot in &mut self.shards.slots {
+            for slot in &mut self.stepper.shards.slots {
                 slot.shard.skip_ports(strides);
             }
             return;
         };
 
         self.preallocated = None;
-        self.replace_shards(Shards::fresh(io.index, placement, 0..0, &self.config));
-        self.shards.logged_packets = LoggedPackets::new(self.flood_buffer.capacity());
-        let all = io.ports.lan.local.layout.shards_of(self.ownership.group);
+        let empty = Shards::fresh(io.index, placement, 0..0, &self.stepper.config);
+        self.stepper.shards.replace(empty, &self.ledger);
+        self.stepper.shards.logged_packets = LoggedPackets::new(self.flood.buffer.capacity());
+        let all = io.ports.lan.local.layout.shards_of(self.stepper.ownership.group);
         let pending = all.rev().filter(|&shard| placement.worker_of(shard) == io.index).collect();
         self.resuming = Some(Resuming { latest, pending });
     }
@@ -79,24 +81,24 @@ impl<N: Nic> Replica<N> {
             return false;
         }
 
-        self.shards.record_log_time(resuming.latest.time.plus_us(age_us));
-        self.shards.resume_time_from_log(now_us);
+        self.stepper.shards.record_log_time(resuming.latest.time.plus_us(age_us));
+        self.stepper.shards.resume_time_from_log(now_us);
 
-        let slots = &self.shards.slots;
+        let slots = &self.stepper.shards.slots;
         let forwarded = slots.iter().map(|slot| slot.shard.forwarded().count() as u64).sum();
         let lost = slots.iter().map(|slot| slot.lost.count() as u64).sum();
         let event = Event::Resumed { forwarded, lost, age_us };
-        io.events.emit_for_group(self.ownership.group, now_us, event);
+        io.events.emit_for_group(self.stepper.ownership.group, now_us, event);
         true
     }
 
     fn resume_shard(&mut self, index: u16, latest: &Latest, age_us: u64) {
-        let remembered = self.mailbox.remembered().take(index, self.shards.known.current);
+        let remembered = self.mailbox.remembered().take(index, self.stepper.shards.known.current);
         let (mut shard, lost) = match remembered {
             Some(remembered) => remembered.resume(latest.time.plus_us(age_us), &latest.common),
             None => {
-                let content = Arc::clone(&self.config.content);
-                let mut shard = Shard::new(index, Arc::clone(&self.config.shard), content);
+                let content = Arc::clone(&self.stepper.config.content);
+                let mut shard = Shard::new(index, Arc::clone(&self.stepper.config.shard), content);
                 latest.common.apply_to(&mut shard);
                 (shard, Vec::new())
             }
@@ -106,8 +108,8 @@ impl<N: Nic> Replica<N> {
 
         self.mailbox.set_owner(&shard);
         self.has_lost_connections |= !lost.is_empty();
-        self.shards.insert(shard, &self.config.shard);
-        if let Some(slot) = self.shards.slot_mut(index) {
+        self.stepper.shards.insert(shard, &self.stepper.config.shard);
+        if let Some(slot) = self.stepper.shards.slot_mut(index) {
             slot.lost = LostConnections::new(lost);
         }
     }

@@ -12,7 +12,7 @@ use super::forward_packet;
 use crate::io::Io;
 use crate::io::classify::{Local, is_for_us};
 use crate::nic::{BURST, Frame, Nic};
-use crate::replica::Replica;
+use crate::replica::Stepper;
 
 /// The connection to which a frame most likely belongs.
 #[derive(Clone, Copy, Debug)]
@@ -22,7 +22,7 @@ pub(crate) struct Candidate {
     origin: Origin,
 }
 
-impl<N: Nic> Replica<N> {
+impl<N: Nic> Stepper<N> {
     /// Returns the candidate of each frame. The candidates are valid until the next step.
     #[inline(always)]
     pub fn find_forwarded(&self, frames: &[N::Frame], local: &Local) -> [Option<Candidate>; BURST] {

@@ -7,11 +7,10 @@ use engine::shard::{Input, Shard};
 
 use crate::io::Io;
 use crate::nic::Nic;
-use crate::replica::Replica;
 use crate::replica::encoding::body_len;
-use crate::replica::primary::step::Now;
+use crate::replica::stepper::{Now, Stepper};
 
-impl<N: Nic> Replica<N> {
+impl<N: Nic> Stepper<N> {
     /// Like [`log_and_step`](Self::log_and_step), for an input that terminates the forwarded
     /// connections that match `ends`.
     #[cold]

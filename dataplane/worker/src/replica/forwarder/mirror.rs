@@ -8,14 +8,16 @@
 //! ```
 
 use arrayvec::ArrayVec;
+use contract::PeerIndex;
 use engine::seq::SeqNumber;
 use engine::shard::{Forwarded, Input, Origin, Shard};
 
 use crate::flow_cache::{Partition, Progress, Record};
 use crate::io::Io;
 use crate::io::passing::Kind;
-use crate::nic::Nic;
-use crate::replica::Replica;
+use crate::nic::{Frame, Nic};
+use crate::replica::Stepper;
+use crate::replica::routed::Routed;
 use crate::replica::shards::Slot;
 
 /// The longest time in which a scan visits all records, and thus the longest delay of a sample.
@@ -127,21 +129,25 @@ impl<F> Slot<F> {
     }
 }
 
-impl<N: Nic> Replica<N> {
+impl<F: Frame> Routed<F> {
     /// Continues the scans, unless there is no primary for their samples. Returns whether they leave work to do.
-    pub(in crate::replica) fn scan_mirrors(&mut self, now_us: u64, io: &mut Io<N>) -> bool {
-        let primary = self.passes_to(io);
-        let Some(routed) = &mut self.routed else { return false };
-        let is_due = now_us >= routed.next_scan_us;
+    pub(in crate::replica) fn scan_mirrors<N: Nic<Frame = F>>(
+        &mut self,
+        stepper: &mut Stepper<N>,
+        primary: Option<PeerIndex>,
+        now_us: u64,
+        io: &mut Io<N>,
+    ) -> bool {
+        let is_due = now_us >= self.next_scan_us;
         if is_due {
-            routed.next_scan_us = now_us + SCAN_INTERVAL_US;
+            self.next_scan_us = now_us + SCAN_INTERVAL_US;
         }
 
         let Some(cache) = &io.node.flow_cache else { return false };
         let mut is_busy = false;
-        for slot in &mut self.shards.slots {
+        for slot in &mut stepper.shards.slots {
             let mirror = slot.mirror.get_or_insert_with(|| {
-                let records = Partition::new(cache, slot.index, self.config.shard.shards);
+                let records = Partition::new(cache, slot.index, stepper.config.shard.shards);
                 Mirror { records, end: 0, next: 0, due: 0, traffic: [0; 2] }
             });
             let [packets, bytes] = std::mem::take(&mut mirror.traffic);
@@ -154,7 +160,7 @@ impl<N: Nic> Replica<N> {
                 let share = records.div_ceil((PASS_US / SCAN_INTERVAL_US) as usize);
                 mirror.due = share.max(SCAN_BATCH).min(records);
             }
-            let has_recipient = primary.is_some() || self.ownership.in_service;
+            let has_recipient = primary.is_some() || stepper.ownership.in_service;
             if mirror.due == 0 || !has_recipient {
                 continue;
             }
@@ -169,7 +175,7 @@ impl<N: Nic> Replica<N> {
             if let Some(primary) = primary {
                 let datagram = (Kind::Samples { shard: slot.index }, encoded);
                 let link = &mut io.ports.links[0];
-                link.send_passed(now_us, primary, &routed.key, datagram, &mut io.counters);
+                link.send_passed(now_us, primary, &self.key, datagram, &mut io.counters);
             } else {
                 // This node is the primary, so the tracker is local.
                 is_busy |= slot.track_samples(now_us, encoded) > 0;

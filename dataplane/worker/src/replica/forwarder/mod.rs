@@ -29,8 +29,7 @@ use crate::flow_cache::Partition;
 use crate::io::Io;
 use crate::nic::{Frame, Nic, RxChecksum};
 
-use super::Replica;
-use super::primary::step::Now;
+use super::Stepper;
 use super::shards::{Slot, Waiting};
 pub(crate) use mirror::Mirror;
 pub(super) use packets::send_generated;
@@ -41,7 +40,7 @@ use packets::{
 use tracker::Disposition;
 pub(crate) use tracker::Tracker;
 
-impl<N: Nic> Replica<N> {
+impl<N: Nic> Stepper<N> {
     #[inline]
     pub fn has_forwarded(&self) -> bool {
         self.shards.slots.iter().any(|slot| !slot.shard.forwarded().is_empty())
@@ -69,13 +68,13 @@ impl<N: Nic> Replica<N> {
         }
     }
 
-    /// Starts forwarding when this node becomes active, beginning with the packets that are already queued.
-    pub(super) fn start_forwarding(&mut self, now_us: u64, io: &mut Io<N>) {
-        let now = Now { shard: self.shards.time(now_us), local_us: now_us };
+    /// Starts forwarding when this node becomes active, beginning with the packets that are already queued. If `is_sampled`
+    /// is set, the [mirrors](Mirror) fill the kernel's table.
+    pub(super) fn start_forwarding(&mut self, now_us: u64, is_sampled: bool, io: &mut Io<N>) {
+        let now = self.now(now_us);
         for index in 0..self.shards.slots.len() {
             let slot = &mut self.shards.slots[index];
             let (cache, shards) = (io.node.flow_cache.as_ref(), self.config.shard.shards);
-            let is_sampled = self.routed.is_some();
             let records = cache
                 .filter(|_| !is_sampled)
                 .map(|cache| Partition::new(cache, slot.index, shards));

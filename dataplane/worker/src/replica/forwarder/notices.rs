@@ -12,10 +12,9 @@ use super::tracker::{NOTICES_PER_ITERATION, Notice, SynPacket};
 use crate::clock::NS_PER_US;
 use crate::io::Io;
 use crate::nic::{Frame, Nic};
-use crate::replica::Replica;
 use crate::replica::encoding::MAX_CHANGES;
-use crate::replica::primary::step::Now;
 use crate::replica::shards::{Slot, Waiting};
+use crate::replica::stepper::{Now, Stepper};
 
 /// A worker probes at most 20,000 connections per second.
 const PROBE_COST_US: u64 = 50;
@@ -24,7 +23,7 @@ const RESET_COST_US: u64 = 20;
 /// The factor by which both slow down while the worker or the connection log is falling behind.
 const OVERLOAD_FACTOR: u64 = 8;
 
-impl<N: Nic> Replica<N> {
+impl<N: Nic> Stepper<N> {
     /// Handles a limited number of due notices. Returns whether more can be handled at once.
     pub(in crate::replica) fn handle_notices(&mut self, now_us: u64, io: &mut Io<N>) -> bool {
         let mut budget = 0..NOTICES_PER_ITERATION;

@@ -5,11 +5,10 @@ use engine::shard::Input;
 
 use crate::io::Io;
 use crate::nic::Nic;
-use crate::replica::Replica;
 use crate::replica::encoding::MAX_CHANGES;
-use crate::replica::primary::step::Now;
+use crate::replica::stepper::{Now, Stepper};
 
-impl<N: Nic> Replica<N> {
+impl<N: Nic> Stepper<N> {
     /// Logs a shard's pending reports. Returns false if those that must precede a change do not fit into the log.
     pub(super) fn log_reports(&mut self, index: usize, now: Now, io: &mut Io<N>) -> bool {
         let tracker = &mut self.shards.slots[index].tracker;

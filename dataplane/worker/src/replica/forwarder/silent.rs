@@ -14,10 +14,10 @@ use engine::wire::{Checksums, ethernet};
 use super::tracker::Observed;
 use crate::io::Io;
 use crate::nic::{Frame, Nic};
-use crate::replica::Replica;
 use crate::replica::shards::Slot;
+use crate::replica::{Replica, Stepper};
 
-impl<N: Nic> Replica<N> {
+impl<N: Nic> Stepper<N> {
     /// Forwards a verified segment if it continues an established connection, and drops it otherwise.
     pub(in crate::replica) fn forward_while_silent(
         &mut self,
@@ -41,49 +41,6 @@ impl<N: Nic> Replica<N> {
         }
     }
 
-    /// Returns whether the directive has stopped any pools, or some are held.
-    #[inline]
-    pub(crate) fn stops_pools(&self) -> bool {
-        self.directive.stops_writers || !self.decisions.held().is_empty()
-    }
-
-    /// Returns a verified segment, unless it is for a stopped pool, or another worker must decide that.
-    #[inline]
-    pub(crate) fn unless_stopped(
-        &mut self,
-        hash: u32,
-        frame: N::Frame,
-        io: &mut Io<N>,
-    ) -> Option<N::Frame> {
-        if self.stops_pools() { self.drop_if_for_writer(hash, frame, io) } else { Some(frame) }
-    }
-
-    #[cold]
-    fn drop_if_for_writer(&self, hash: u32, frame: N::Frame, io: &mut Io<N>) -> Option<N::Frame> {
-        let shard = self.shards.of_hash(hash);
-        let owner = self.shards.owner_of(shard);
-        if owner != io.index {
-            io.hand_off(owner, Path::Lan, frame);
-            return None;
-        }
-
-        let segment = Segment::parse(&frame.bytes()[ethernet::HEADER_LEN..], Checksums::Trusted);
-        if let (Ok(segment), Some(slot)) = (segment, self.shards.slot(shard))
-            && !slot.shard.pools().is_fed_by(&segment, |pool| self.is_stopped(&slot.shard, pool))
-        {
-            return Some(frame);
-        }
-        io.counters.drop_not_serving += 1;
-        None
-    }
-
-    fn is_stopped(&self, shard: &Shard, pool: u16) -> bool {
-        let has_writer = |config: &PoolSettings| config.has_single_writer() || config.is_stateful();
-        self.decisions.held().contains(&pool)
-            || self.directive.stops_writers
-                && shard.pools().settings().get(usize::from(pool)).is_some_and(has_writer)
-    }
-
     /// Takes the connections of single-writer pools back from the kernel, which keeps forwarding all others.
     #[cold]
     pub(in crate::replica) fn reclaim_writers(&mut self, now_us: u64) {
@@ -101,6 +58,51 @@ impl<N: Nic> Replica<N> {
                 }
             }
         }
+    }
+}
+
+impl<N: Nic> Replica<N> {
+    /// Returns whether the directive has stopped any pools, or some are held.
+    #[inline]
+    pub(crate) fn stops_pools(&self) -> bool {
+        self.directive.stops_writers || !self.decisions.held().is_empty()
+    }
+
+    /// Returns a verified segment, unless it is for a stopped pool, or another worker must decide that.
+    #[inline]
+    pub(crate) fn unless_stopped(
+        &self,
+        hash: u32,
+        frame: N::Frame,
+        io: &mut Io<N>,
+    ) -> Option<N::Frame> {
+        if self.stops_pools() { self.drop_if_for_writer(hash, frame, io) } else { Some(frame) }
+    }
+
+    #[cold]
+    fn drop_if_for_writer(&self, hash: u32, frame: N::Frame, io: &mut Io<N>) -> Option<N::Frame> {
+        let shard = self.stepper.shards.of_hash(hash);
+        let owner = self.stepper.shards.owner_of(shard);
+        if owner != io.index {
+            io.hand_off(owner, Path::Lan, frame);
+            return None;
+        }
+
+        let segment = Segment::parse(&frame.bytes()[ethernet::HEADER_LEN..], Checksums::Trusted);
+        if let (Ok(segment), Some(slot)) = (segment, self.stepper.shards.slot(shard))
+            && !slot.shard.pools().is_fed_by(&segment, |pool| self.is_stopped(&slot.shard, pool))
+        {
+            return Some(frame);
+        }
+        io.counters.drop_not_serving += 1;
+        None
+    }
+
+    fn is_stopped(&self, shard: &Shard, pool: u16) -> bool {
+        let has_writer = |config: &PoolSettings| config.has_single_writer() || config.is_stateful();
+        self.decisions.held().contains(&pool)
+            || self.directive.stops_writers
+                && shard.pools().settings().get(usize::from(pool)).is_some_and(has_writer)
     }
 }
 

@@ -36,7 +36,7 @@ use replication::Lsn;
 
 use super::super::encoding::MAX_CHANGES;
 use crate::flow_cache::Partition;
-use crate::replica::primary::step::Now;
+use crate::replica::stepper::Now;
 use offload::Offload;
 use opening::SynCopies;
 pub(super) use opening::SynPacket;

@@ -59,6 +59,8 @@ pub(crate) struct WorkerLog<F> {
     pub lsn: Lsn,
     pub watermarks: Watermarks,
     pub transfer: Option<StateTransfer>,
+    /// The longest time for which a shard was paused for its snapshot.
+    pub transfer_pause_ns: u64,
     /// The rest of an aborted snapshot, which is freed over many iterations.
     pub unsent: SnapshotChunker,
     /// In routed mode, a confirmation also proves that the kernel no longer forwards the connections that have ended.
@@ -105,6 +107,7 @@ impl<F: Frame> WorkerLog<F> {
             lsn: Lsn::START.next(),
             watermarks: Watermarks::new(config.waits_for_majority()),
             transfer: None,
+            transfer_pause_ns: 0,
             unsent: SnapshotChunker::default(),
             confirms_after_applying: node.ingress == Ingress::Routed,
             holds_syns: false,
@@ -161,6 +164,16 @@ impl<F: Frame> WorkerLog<F> {
         let segments = counters.segments + counters.segments_applied;
         recorder.ready(self.group, now_ns, segments, logged.unwrap_or(Lsn::START));
         recorder.confirmed(self.group, confirmed);
+    }
+
+    /// Updates the longest transfer pause if the iteration that ended at `ended_ns` completed a snapshot.
+    pub fn record_transfer_pause(&mut self, ended_ns: u64) {
+        if let Some(transfer) = &mut self.transfer
+            && let Some(start_us) = transfer.take_pause_start_us()
+        {
+            let pause_ns = ended_ns.saturating_sub(start_us * 1000);
+            self.transfer_pause_ns = self.transfer_pause_ns.max(pause_ns);
+        }
     }
 
     /// Moves each log to the link that the directive selects, and retransmits data that the old link may have lost.

@@ -1,12 +1,14 @@
 //! The primary's side of a join: runs the [state transfer](crate::replica::log::transfer) in each iteration.
 
+use contract::Directive;
+
 use crate::io::Io;
 use crate::nic::Nic;
-use crate::replica::Replica;
+use crate::replica::Stepper;
 use crate::replica::log::WorkerLog;
 use crate::replica::shards::Shards;
 
-impl<N: Nic> Replica<N> {
+impl<N: Nic> Stepper<N> {
     /// Runs before the steps. Returns whether a shard is being saved.
     #[inline]
     pub(super) fn poll_transfer(&mut self, now_us: u64, io: &mut Io<N>) -> bool {
@@ -24,17 +26,23 @@ impl<N: Nic> Replica<N> {
     }
 
     /// Runs after the steps, and sends the next chunks.
-    pub(super) fn continue_transfer(&mut self, now_us: u64, io: &mut Io<N>) {
-        let (unthrottled, now) = (self.is_quiescing(), self.shards.time(now_us));
+    pub(super) fn continue_transfer(
+        &mut self,
+        now_us: u64,
+        directive: &Directive,
+        is_quiescing: bool,
+        io: &mut Io<N>,
+    ) {
+        let now = self.shards.time(now_us);
         let WorkerLog { transfer: Some(transfer), channels, .. } = &mut self.log else { return };
         let channel = channels.iter_mut().find(|channel| channel.peer == transfer.to);
         let Some(session) = channel.map(|channel| &mut channel.session) else { return };
         let Shards { slots, known, .. } = &mut self.shards;
         // In a switchover by snapshot, the peer cannot apply the log, so wait until stepping has stopped.
-        if self.directive.quiesce != 0 && !unthrottled {
+        if directive.quiesce != 0 && !is_quiescing {
             return;
         }
-        let target = match self.directive.converts_to {
+        let target = match directive.converts_to {
             0 => None,
             number => match known.find(number) {
                 None => return transfer.fail(),
@@ -42,16 +50,6 @@ impl<N: Nic> Replica<N> {
             },
         };
         io.counters.shards_given +=
-            transfer.send((now_us, now), session, slots, unthrottled, target);
-    }
-
-    /// Updates the longest transfer pause if the iteration that ended at `ended_ns` completed a snapshot.
-    pub fn record_transfer_pause(&mut self, ended_ns: u64) {
-        if let Some(transfer) = &mut self.log.transfer
-            && let Some(start_us) = transfer.take_pause_start_us()
-        {
-            let pause_ns = ended_ns.saturating_sub(start_us * 1000);
-            self.transfer_pause_ns = self.transfer_pause_ns.max(pause_ns);
-        }
+            transfer.send((now_us, now), session, slots, is_quiescing, target);
     }
 }

@@ -2,25 +2,26 @@
 
 use engine::shard::{BackendChange, BackendUpdate, Input};
 
+use super::decisions::Decisions;
 use crate::checks::Findings;
 use crate::io::Io;
 use crate::nic::Nic;
 use crate::query::RemovedCommand;
 
 use super::backup_backends::reset_for;
-use super::step::Now;
 use crate::replica::Replica;
+use crate::replica::stepper::{Now, Stepper};
 
 impl<N: Nic> Replica<N> {
     /// Queues a command for every shard. Returns false if this node is not active or a command queue is full.
     pub fn queue_command(&mut self, command: BackendUpdate) -> bool {
-        let serves = self.ownership.serves() && !self.is_quiescing();
-        let slots = &mut self.shards.slots;
+        let serves = self.stepper.ownership.serves() && !self.is_quiescing();
+        let slots = &mut self.stepper.shards.slots;
         let accepted = serves && slots.iter().all(|slot| slot.commands.remaining_capacity() >= 2);
         // A new address gets no client until it has passed its check.
         let needs_check = match command.change {
             BackendChange::Address(new) if new.addr.is_host() => {
-                self.config.checks.candidate_result(command.pool, command.backend, new)
+                self.stepper.config.checks.candidate_result(command.pool, command.backend, new)
                     != Some(true)
             }
             _ => false,
@@ -41,12 +42,12 @@ impl<N: Nic> Replica<N> {
     /// Like [`queue_command`](Self::queue_command), for the shards that still have a removed backend.
     pub fn queue_for_removed(&mut self, command: &RemovedCommand) -> bool {
         // A reload discards the queued commands.
-        if !self.ownership.serves() || self.is_quiescing() || self.settings_due {
+        if !self.stepper.ownership.serves() || self.is_quiescing() || self.reload.is_due {
             return false;
         }
 
         let mut all_queued = true;
-        for slot in &mut self.shards.slots {
+        for slot in &mut self.stepper.shards.slots {
             for (removed, _) in slot.shard.pools().removed_backends() {
                 if removed.pool_name == command.pool && *removed.config == command.config {
                     let (pool, backend) = removed.indices;
@@ -69,18 +70,18 @@ impl<N: Nic> Replica<N> {
         mut report: impl FnMut(&BackendUpdate, Option<usize>, &mut Io<N>),
     ) -> bool {
         // Pool indices may differ in settings that the shards have not applied yet.
-        if !self.ownership.serves() || self.is_quiescing() || self.settings_due {
+        if !self.stepper.ownership.serves() || self.is_quiescing() || self.reload.is_due {
             return true;
         }
         let mut all_queued = true;
-        for slot in &mut self.shards.slots {
+        for slot in &mut self.stepper.shards.slots {
             if !slot.commands.is_empty() {
                 all_queued = false;
                 continue;
             }
             let mut checked = findings.pools().enumerate().peekable();
             for (pool, backends) in
-                (0..self.config.shard.pools.len() as u16).zip(slot.shard.pools().backends())
+                (0..self.stepper.config.shard.pools.len() as u16).zip(slot.shard.pools().backends())
             {
                 let (index, results) =
                     checked.next_if(|(_, (check, _))| check.pool == pool).unzip();
@@ -113,7 +114,9 @@ impl<N: Nic> Replica<N> {
         }
         all_queued
     }
+}
 
+impl<N: Nic> Stepper<N> {
     /// Returns whether the pool has an available backend according to the replicated state.
     pub fn has_backend_up(&self, pool: u16) -> bool {
         let slot = self.shards.slots.first();
@@ -122,13 +125,21 @@ impl<N: Nic> Replica<N> {
     }
 
     /// Logs and executes the queued commands. Returns true if some are blocked by back-pressure.
-    pub(super) fn execute_commands(&mut self, now: Now, io: &mut Io<N>) -> bool {
+    pub(super) fn execute_commands(
+        &mut self,
+        decisions: &mut Decisions,
+        now: Now,
+        io: &mut Io<N>,
+    ) -> bool {
         for index in 0..self.shards.slots.len() {
             while let Some(command) = self.shards.slots[index].commands.first().copied() {
                 let mut reset = reset_for(&command, &self.shards.slots[index].shard, &self.config);
                 // A reset also marks its backend as up, so one record suffices for a recovery.
                 let command =
                     reset.take_if(|_| command.change == BackendChange::Up).unwrap_or(command);
+                if !matches!(command.change, BackendChange::Up | BackendChange::Down) {
+                    decisions.note_change();
+                }
                 if !self.execute_command(index, now, &command, io) {
                     return true;
                 }
@@ -148,9 +159,6 @@ impl<N: Nic> Replica<N> {
         command: &BackendUpdate,
         io: &mut Io<N>,
     ) -> bool {
-        if !matches!(command.change, BackendChange::Up | BackendChange::Down) {
-            self.decisions.note_change();
-        }
         let input = Input::Command(command);
         if !command.ends {
             return self.log_and_step(index, now, input, io);

@@ -11,8 +11,8 @@ use handshake::{Completed, StepQueue};
 use crate::io::Io;
 use crate::nic::Nic;
 
-use super::step::Now;
 use crate::replica::encoding::TIME_BYTES;
+use crate::replica::stepper::{Now, Stepper};
 use crate::replica::{Replica, State};
 
 /// Identifies a step within a worker.
@@ -43,23 +43,15 @@ impl GroupTls {
     pub fn configure(&mut self, services: &[ServiceSettings]) {
         self.is_used |= services.iter().any(|service| service.tls.is_some());
     }
-}
-
-impl<N: Nic> Replica<N> {
-    fn may_log_handshakes(&self) -> bool {
-        self.state == State::Serving
-            && self.ownership.serves()
-            && !self.is_quiescing()
-            && !self.settings_due
-    }
 
     /// Queues the most urgent step of the next shard that has one. Returns false if there is none.
-    pub(crate) fn submit_handshake(&mut self, queue: &mut StepQueue<Tag>) -> bool {
-        if !self.may_log_handshakes() {
-            return false;
-        }
-        let (group, slots) = (self.ownership.group, &self.shards.slots);
-        let next = rotation(self.tls.next_shard, slots.len()).find_map(|index| {
+    pub(crate) fn submit<N: Nic>(
+        &mut self,
+        stepper: &Stepper<N>,
+        queue: &mut StepQueue<Tag>,
+    ) -> bool {
+        let (group, slots) = (stepper.ownership.group, &stepper.shards.slots);
+        let next = rotation(self.next_shard, slots.len()).find_map(|index| {
             let shard = Some(&slots[index].shard).filter(|shard| shard.tls().has_handshake())?;
             let mut tags =
                 shard.tls().pending_handshakes().map(|id| Tag { group, shard: shard.index(), id });
@@ -67,8 +59,53 @@ impl<N: Nic> Replica<N> {
             Some((index, tag, shard.tls().handshake_request(tag.id)?))
         });
         let Some((index, tag, request)) = next else { return false };
-        self.tls.next_shard = index + 1;
+        self.next_shard = index + 1;
         queue.submit(tag, request)
+    }
+
+    /// Returns the index of the shard that stores the group's ticket keys, if this worker has it.
+    fn ticket_shard<N: Nic>(&self, stepper: &Stepper<N>, io: &Io<N>) -> Option<usize> {
+        let first = io.ports.lan.local.layout.shards_of(stepper.ownership.group).start;
+        stepper.shards.index_of(first).filter(|_| self.is_used)
+    }
+
+    /// Logs a new ticket key if the current one is due for rotation.
+    pub(super) fn rotate_ticket_key<N: Nic>(
+        &self,
+        stepper: &mut Stepper<N>,
+        now: Now,
+        io: &mut Io<N>,
+    ) {
+        let Some(index) = self.ticket_shard(stepper, io) else { return };
+        let newest = stepper.shards.slots[index].shard.tls().ticket_keys().first();
+        if newest.is_none_or(|key| now.shard.since_us(key.added_at) >= TicketKey::ROTATION_US)
+            && let Some(secret) = io.node.acceptor.new_ticket_secret()
+        {
+            stepper.log_and_step(index, now, Input::TicketKey(&secret), io);
+        }
+    }
+
+    /// Shares the group's ticket keys with all workers of this node, or withdraws them if the shard is gone.
+    pub(in crate::replica) fn publish_ticket_keys<N: Nic>(
+        &mut self,
+        stepper: &Stepper<N>,
+        io: &Io<N>,
+    ) {
+        let shard = self.ticket_shard(stepper, io).map(|index| &stepper.shards.slots[index].shard);
+        let keys = shard.map_or(&[][..], |shard| shard.tls().ticket_keys());
+        if keys.first() != self.published.as_ref() {
+            io.node.acceptor.set_ticket_keys(stepper.ownership.group, keys);
+            self.published = keys.first().cloned();
+        }
+    }
+}
+
+impl<N: Nic> Replica<N> {
+    pub(crate) fn may_log_handshakes(&self) -> bool {
+        self.state == State::Serving
+            && self.stepper.ownership.serves()
+            && !self.is_quiescing()
+            && !self.reload.is_due
     }
 
     /// Logs the results for this group, and drops those that are outdated. Returns whether any was logged.
@@ -81,54 +118,34 @@ impl<N: Nic> Replica<N> {
         let mut has_logged = false;
         queue.collect(|tag, Completed { request, result }| {
             // The first result ignores the work budget, so that other work cannot starve handshakes.
-            if tag.group != self.ownership.group || has_logged && self.shards.budget.is_spent() {
-                return false;
-            }
-            let index = self.shards.index_of(tag.shard).filter(|&index| {
-                self.state == State::Serving
-                    && self.shards.slots[index].shard.tls().awaits_handshake(request)
-            });
-            let Some(index) = index else { return true };
-            if !self.may_log_handshakes()
-                || !self.has_capacity(index, TIME_BYTES + HandshakeResult::MAX_LEN, true, io)
+            if tag.group != self.stepper.ownership.group
+                || has_logged && self.stepper.shards.budget.is_spent()
             {
                 return false;
             }
-            let now = Now { shard: self.shards.time(now_us), local_us: now_us };
+            let index = self.stepper.shards.index_of(tag.shard).filter(|&index| {
+                self.state == State::Serving
+                    && self.stepper.shards.slots[index].shard.tls().awaits_handshake(request)
+            });
+            let Some(index) = index else { return true };
+            if !self.may_log_handshakes()
+                || !self.stepper.has_capacity(
+                    index,
+                    TIME_BYTES + HandshakeResult::MAX_LEN,
+                    true,
+                    io,
+                )
+            {
+                return false;
+            }
+            let now = self.stepper.now(now_us);
             has_logged = true;
-            self.log_and_step(index, now, Input::Handshake(result), io)
+            self.stepper.log_and_step(index, now, Input::Handshake(result), io)
         });
         if has_logged {
-            self.end_batch(io);
-            self.log.send(now_us, io);
+            self.stepper.end_batch(io);
+            self.stepper.log.send(now_us, io);
         }
         has_logged
-    }
-
-    /// Returns the index of the shard that stores the group's ticket keys, if this worker has it.
-    fn ticket_shard(&self, io: &Io<N>) -> Option<usize> {
-        let first = io.ports.lan.local.layout.shards_of(self.ownership.group).start;
-        self.shards.index_of(first).filter(|_| self.tls.is_used)
-    }
-
-    /// Logs a new ticket key if the current one is due for rotation.
-    pub(super) fn rotate_ticket_key(&mut self, now: Now, io: &mut Io<N>) {
-        let Some(index) = self.ticket_shard(io) else { return };
-        let newest = self.shards.slots[index].shard.tls().ticket_keys().first();
-        if newest.is_none_or(|key| now.shard.since_us(key.added_at) >= TicketKey::ROTATION_US)
-            && let Some(secret) = io.node.acceptor.new_ticket_secret()
-        {
-            self.log_and_step(index, now, Input::TicketKey(&secret), io);
-        }
-    }
-
-    /// Shares the group's ticket keys with all workers of this node, or withdraws them if the shard is gone.
-    pub(in crate::replica) fn publish_ticket_keys(&mut self, io: &Io<N>) {
-        let shard = self.ticket_shard(io).map(|index| &self.shards.slots[index].shard);
-        let keys = shard.map_or(&[][..], |shard| shard.tls().ticket_keys());
-        if keys.first() != self.tls.published.as_ref() {
-            io.node.acceptor.set_ticket_keys(self.ownership.group, keys);
-            self.tls.published = keys.first().cloned();
-        }
     }
 }

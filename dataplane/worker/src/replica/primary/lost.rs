@@ -11,7 +11,7 @@ use engine::wire::tcp::{Flags, Options};
 
 use crate::io::Io;
 use crate::nic::Nic;
-use crate::replica::Replica;
+use crate::replica::Stepper;
 use crate::replica::forwarder::send_generated;
 
 const ROUNDS: u8 = 3;
@@ -69,20 +69,19 @@ fn sort_key(flow: &Flow) -> (Endpoint, Endpoint) {
     (flow.remote, flow.local)
 }
 
-impl<N: Nic> Replica<N> {
-    /// Sends the resets that the pacer allows.
+impl<N: Nic> Stepper<N> {
+    /// Sends the resets that the pacer allows. Returns false once there are no more.
     #[cold]
-    pub(super) fn reset_lost_connections(&mut self, now_us: u64, io: &mut Io<N>) {
+    pub(super) fn reset_lost_connections(&mut self, now_us: u64, io: &mut Io<N>) -> bool {
         io.limits.pacer.resume_later(now_us);
 
         while io.limits.pacer.has_credit(now_us) && io.ports.lan.has_spare_room() {
             // Every shard finishes a round before any begins the next.
             let unfinished = self.shards.slots.iter_mut().filter(|slot| slot.lost.count() > 0);
             let Some(slot) = unfinished.min_by_key(|slot| slot.lost.rounds) else {
-                self.has_lost_connections = false;
-                return;
+                return false;
             };
-            let Some(lost) = slot.lost.next_due(now_us) else { return };
+            let Some(lost) = slot.lost.next_due(now_us) else { return true };
             io.limits.pacer.charge(now_us, COST_US);
 
             let is_reused = slot.shard.connections().state_of(&lost.flow).is_some()
@@ -91,6 +90,7 @@ impl<N: Nic> Replica<N> {
                 reset(now_us, self.ownership.source, lost, io);
             }
         }
+        true
     }
 }
 

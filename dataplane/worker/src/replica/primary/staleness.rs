@@ -11,33 +11,55 @@ use crate::events::Event;
 use crate::io::{Io, MAIN_WORKER};
 use crate::nic::Nic;
 
-use super::step::Now;
+use crate::replica::stepper::{Now, Stepper};
 use crate::replica::{Replica, State};
 
 /// Interval at which a worker compares its shards' marks with those of the node.
 const SYNC_INTERVAL_US: u64 = 1_000;
 
-impl<N: Nic> Replica<N> {
-    /// Publishes the shards' marks if that is due. Returns whether it was.
+#[derive(Debug, Default)]
+pub(crate) struct MarkSync {
+    next_us: u64,
+    steps_at_publish: u64,
+}
+
+impl MarkSync {
+    pub(super) fn make_due(&mut self) {
+        self.next_us = 0;
+    }
+
+    /// Publishes the shards' marks if that is due. Returns whether it was. Checks do not mark the backends of `held` pools.
     #[inline]
-    pub(in crate::replica) fn publish_staleness(&mut self, now_us: u64, io: &mut Io<N>) -> bool {
-        let is_due = now_us >= self.next_staleness_us;
+    pub(in crate::replica) fn publish<N: Nic>(
+        &mut self,
+        stepper: &Stepper<N>,
+        held: &[u16],
+        now_us: u64,
+        io: &mut Io<N>,
+    ) -> bool {
+        let is_due = now_us >= self.next_us;
         if is_due {
-            self.next_staleness_us = now_us + SYNC_INTERVAL_US;
+            self.next_us = now_us + SYNC_INTERVAL_US;
             self.steps_at_publish = io.counters.steps + io.counters.records_applied;
-            self.publish_marks(now_us, io);
+            stepper.publish_marks(held, now_us, io);
         }
         is_due
     }
 
-    /// Returns when a blocked worker must run, because a step may have set a mark that is not published yet.
-    pub fn staleness_deadline_us(&self, io: &Io<N>) -> Option<u64> {
-        let has_stepped = io.counters.steps + io.counters.records_applied != self.steps_at_publish;
-        let publishes = self.ownership.serves() || self.state == State::Following;
-        (has_stepped && publishes && self.marks_of(0).next().is_some())
-            .then_some(self.next_staleness_us)
+    /// Logs the marks that the shards lack. After back-pressure, the next iteration continues.
+    pub(super) fn adopt<N: Nic>(&mut self, stepper: &mut Stepper<N>, now: Now, io: &mut Io<N>) {
+        for index in 0..stepper.shards.slots.len() {
+            while let Some((backend, staleness)) = stepper.missing_mark(index) {
+                if !stepper.log_and_step(index, now, Input::Staleness(backend, staleness), io) {
+                    self.make_due();
+                    break;
+                }
+            }
+        }
     }
+}
 
+impl<N: Nic> Stepper<N> {
     /// Returns the marks of the shard at `index`, each with the node's mark for the same address.
     pub(super) fn marks_of(&self, index: usize) -> impl Iterator<Item = (BackendMark, &Mark)> {
         let marks =
@@ -45,7 +67,7 @@ impl<N: Nic> Replica<N> {
         marks.filter_map(|own| Some((own, self.config.checks.mark(own.address)?)))
     }
 
-    fn publish_marks(&self, now_us: u64, io: &mut Io<N>) {
+    fn publish_marks(&self, held: &[u16], now_us: u64, io: &mut Io<N>) {
         let runs_checks = io.index == MAIN_WORKER && self.ownership.group == 0;
         let mut raise = |BackendMark { pool, backend, .. }, node: &Mark, new: Staleness| {
             let known = node.raise(new);
@@ -64,20 +86,8 @@ impl<N: Nic> Replica<N> {
         let serves = self.ownership.serves();
         for (own, node) in self.marks_of(0).filter(|_| runs_checks) {
             let checked = node.take_checks(now_us, || is_last(own));
-            if serves && !self.decisions.held().contains(&own.pool) {
+            if serves && !held.contains(&own.pool) {
                 raise(own, node, checked);
-            }
-        }
-    }
-
-    /// Logs the marks that the shards lack. After back-pressure, the next iteration continues.
-    pub(super) fn adopt_staleness(&mut self, now: Now, io: &mut Io<N>) {
-        for index in 0..self.shards.slots.len() {
-            while let Some((backend, staleness)) = self.missing_mark(index) {
-                if !self.log_and_step(index, now, Input::Staleness(backend, staleness), io) {
-                    self.next_staleness_us = 0;
-                    break;
-                }
             }
         }
     }
@@ -91,6 +101,17 @@ impl<N: Nic> Replica<N> {
             },
         )
     }
+}
+
+impl<N: Nic> Replica<N> {
+    /// Returns when a blocked worker must run, because a step may have set a mark that is not published yet.
+    pub fn staleness_deadline_us(&self, io: &Io<N>) -> Option<u64> {
+        let has_stepped =
+            io.counters.steps + io.counters.records_applied != self.marks.steps_at_publish;
+        let publishes = self.stepper.ownership.serves() || self.state == State::Following;
+        (has_stepped && publishes && self.stepper.marks_of(0).next().is_some())
+            .then_some(self.marks.next_us)
+    }
 
     /// Removes a backend's mark at an operator's request. Returns the value that all shards will reach, or `None` if
     /// this node is not active.
@@ -100,11 +121,12 @@ impl<N: Nic> Replica<N> {
         (pool, backend): (u16, u16),
         io: &mut Io<N>,
     ) -> Option<Staleness> {
-        if !self.ownership.serves() || self.settings_due {
+        if !self.stepper.ownership.serves() || self.reload.is_due {
             return None;
         }
-        self.publish_marks(now_us, io);
-        let found = self.marks_of(0).find(|(own, _)| (own.pool, own.backend) == (pool, backend));
+        self.stepper.publish_marks(self.decisions.held(), now_us, io);
+        let found =
+            self.stepper.marks_of(0).find(|(own, _)| (own.pool, own.backend) == (pool, backend));
         let Some((_, node)) = found else { return Some(Staleness::default()) };
         let cleared = node.live().cleared();
         node.raise(cleared);

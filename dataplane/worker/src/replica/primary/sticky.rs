@@ -1,4 +1,4 @@
-//! Expires, wakes, lists and clears the clients of sticky pools (`engine/src/sticky`).
+//! Expires, lists and clears the clients of sticky pools (`engine/src/sticky`).
 
 use arrayvec::ArrayVec;
 use engine::addr::Addr;
@@ -10,19 +10,16 @@ use crate::io::Io;
 use crate::nic::Nic;
 use crate::query::{ListCursor, StickyChunk, StickyEntry, StickyRequest};
 
-use super::step::Now;
 use crate::replica::Replica;
 use crate::replica::encoding::MAX_CHANGES;
+use crate::replica::stepper::{Now, Stepper};
 
 /// The most slots of a table that one query visits.
 const SLOTS_PER_CHUNK: usize = 512;
-/// How often the queues are searched for clients that may overtake others.
-const OVERTAKING_INTERVAL_US: u64 = 10_000;
-const OVERTAKERS_PER_SHARD: usize = 8;
 
 type Clients = ArrayVec<(u16, Addr), MAX_CHANGES>;
 
-impl<N: Nic> Replica<N> {
+impl<N: Nic> Stepper<N> {
     /// Logs some expired clients of each shard. If the log is full, a later iteration tries again.
     pub(super) fn expire_clients(&mut self, now: Now, io: &mut Io<N>) {
         for index in 0..self.shards.slots.len() {
@@ -38,25 +35,9 @@ impl<N: Nic> Replica<N> {
             }
         }
     }
+}
 
-    /// Wakes the clients that are queued only because those of other backends are ahead of them.
-    pub(super) fn wake_overtakers(&mut self, now: Now, io: &mut Io<N>) {
-        if now.local_us < self.next_overtaking_us {
-            return;
-        }
-        self.next_overtaking_us = now.local_us + OVERTAKING_INTERVAL_US;
-
-        for index in 0..self.shards.slots.len() {
-            let mut last = None;
-            for _ in 0..OVERTAKERS_PER_SHARD {
-                let next = self.shards.slots[index].shard.membership().next_overtaker();
-                let Some(update) = next.filter(|_| next != last) else { break };
-                self.log_and_step(index, now, Input::PoolUpdate(update), io);
-                last = next;
-            }
-        }
-    }
-
+impl<N: Nic> Replica<N> {
     /// Handles a [`Query::Sticky`](crate::Query::Sticky).
     pub fn sticky_chunk(
         &mut self,
@@ -65,14 +46,14 @@ impl<N: Nic> Replica<N> {
         cursor: ListCursor,
         io: &mut Io<N>,
     ) -> Option<StickyChunk> {
-        let serves = self.ownership.serves();
+        let serves = self.stepper.ownership.serves();
         if request.clears && (!serves || self.directive.quiesce != 0) {
             return None;
         }
         let mut chunk = StickyChunk { entries: Vec::new(), next: None };
-        let Some(slot) = self.shards.slots.get(cursor.shard) else { return Some(chunk) };
+        let Some(slot) = self.stepper.shards.slots.get(cursor.shard) else { return Some(chunk) };
 
-        let now = self.shards.time_of(slot, now_us, serves);
+        let now = self.stepper.shards.time_of(slot, now_us, serves);
         let mut matches = Clients::new();
         chunk.next = Some(ListCursor { shard: cursor.shard + 1, ..ListCursor::default() });
         for (visited, client) in slot.shard.pools().sticky_clients(cursor.from).enumerate() {
@@ -100,10 +81,10 @@ impl<N: Nic> Replica<N> {
 
     /// Returns false if the shard cannot take any input now.
     fn clear(&mut self, index: usize, now_us: u64, clients: &Clients, io: &mut Io<N>) -> bool {
-        let now = Now { shard: self.shards.time(now_us), local_us: now_us };
-        let is_logged =
-            !self.settings_due && self.log_and_step(index, now, Input::ClearClients(clients), io);
-        self.end_batch(io);
+        let now = self.stepper.now(now_us);
+        let is_logged = !self.reload.is_due
+            && self.stepper.log_and_step(index, now, Input::ClearClients(clients), io);
+        self.stepper.end_batch(io);
         is_logged
     }
 }

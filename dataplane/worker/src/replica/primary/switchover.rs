@@ -14,7 +14,7 @@ use engine::wire::ethernet::Mac;
 use crate::io::port::is_addressed_to;
 use crate::io::{Io, Ports};
 use crate::nic::{Frame, Nic};
-use crate::replica::{Replica, State};
+use crate::replica::{Replica, State, Stepper};
 
 impl<N: Nic> Replica<N> {
     /// Returns whether client frames are expected here, because this node is active, is about to be, or recently was.
@@ -26,17 +26,18 @@ impl<N: Nic> Replica<N> {
     /// Returns whether stepping has stopped for a switchover. Pending kicks, settings changes and deferred work are
     /// completed first.
     pub(in crate::replica) fn is_quiescing(&self) -> bool {
-        let settled = self.kicks.shards >= self.shards.slots.len() && !self.settings_due;
+        let settled = !self.takeover.is_kicking(&self.stepper.shards) && !self.reload.is_due;
         self.directive.quiesce != 0 && settled && !self.is_finishing_work()
     }
 
     /// Returns whether the shards must finish their deferred work before a switchover by snapshot, because an earlier
     /// release cannot continue it. Without a carrier, the steps could be blocked indefinitely.
     pub(super) fn is_finishing_work(&self) -> bool {
+        let Stepper { shards, log, .. } = &self.stepper;
         self.directive.quiesce != 0
             && !self.directive.probe_lan
-            && self.log.transfer.as_ref().is_some_and(|it| it.is_sending() && !it.includes(0))
-            && self.shards.slots.iter().any(|slot| slot.shard.has_deferred_work())
+            && log.transfer.as_ref().is_some_and(|it| it.is_sending() && !it.includes(0))
+            && shards.slots.iter().any(|slot| slot.shard.has_deferred_work())
     }
 
     /// Runs an iteration without stepping: logs the digests of earlier steps, and leaves new input queued.
@@ -44,30 +45,32 @@ impl<N: Nic> Replica<N> {
         self.blocked = true;
         // A NIC without a carrier never drains its queue, so drop the frames as if they were lost on the wire.
         if self.directive.probe_lan {
-            io.ports.lan.drop_service_frames(Some(self.ownership.group), &mut io.counters);
+            io.ports.lan.drop_service_frames(Some(self.stepper.ownership.group), &mut io.counters);
         }
-        self.continue_transfer(now_us, io);
-        self.end_batch(io);
+        self.stepper.continue_transfer(now_us, &self.directive, true, io);
+        self.stepper.end_batch(io);
     }
 
     /// Returns the number of the quiesce command that has been completed, or 0 if there is none.
     pub fn completed_quiesce(&self, io: &Io<N>) -> u32 {
-        let quiesced = self.ownership.serves() && self.is_quiescing() && self.log.is_settled();
-        let drained =
-            || self.directive.probe_lan || !io.ports.lan.has_backlog_of(self.ownership.group);
+        let quiesced =
+            self.stepper.ownership.serves() && self.is_quiescing() && self.stepper.log.is_settled();
+        let drained = || {
+            self.directive.probe_lan || !io.ports.lan.has_backlog_of(self.stepper.ownership.group)
+        };
         if quiesced && drained() && !io.handoffs_left { self.directive.quiesce } else { 0 }
     }
 
     /// Turns the primary into a backup that keeps its shards. The new primary's log starts from the same state.
     pub(in crate::replica) fn become_backup(&mut self, io: &mut Io<N>) {
         self.leave_service(io);
-        for slot in &mut self.shards.slots {
+        for slot in &mut self.stepper.shards.slots {
             slot.errors.clear();
             slot.commands.clear();
             slot.touched = false;
             slot.kick_due = false;
         }
-        self.log.transfer = None;
+        self.stepper.log.transfer = None;
         self.follow_log(Some(0), io);
         self.state = State::Following;
         // Queue segments for the new primary until it is active, or for this node if the switchover fails.
@@ -85,13 +88,13 @@ impl<N: Nic> Replica<N> {
         frame: N::Frame,
         io: &mut Io<N>,
     ) {
-        if self.ownership.only_forwards() {
-            return self.forward_while_silent(now_us, hash, frame, io);
+        if self.stepper.ownership.only_forwards() {
+            return self.stepper.forward_while_silent(now_us, hash, frame, io);
         }
 
-        let silent = self.ownership.is_silent();
+        let silent = self.stepper.ownership.is_silent();
         if let Some(peer) = self.directive.forward_to.filter(|_| !silent) {
-            return forward_to_peer(now_us, self.ownership.vmac, peer, frame, io);
+            return forward_to_peer(now_us, self.stepper.ownership.vmac, peer, frame, io);
         }
         let is_taking_over = matches!(self.state, State::Applying { .. } | State::Ready);
         // Behind a router, a new primary is silent until it learns that the route exists.
@@ -101,7 +104,7 @@ impl<N: Nic> Replica<N> {
             io.counters.drop_not_serving += 1;
             return;
         }
-        self.route(hash, frame, io);
+        self.stepper.route(hash, frame, &self.directive, io);
     }
 
     /// Forwards the segments that were queued until `peer` became active.
@@ -113,10 +116,10 @@ impl<N: Nic> Replica<N> {
     ) {
         self.holds_segments = false;
         self.blocked = false;
-        for slot in &mut self.shards.slots {
+        for slot in &mut self.stepper.shards.slots {
             slot.screened = 0;
             for waiting in std::mem::take(&mut slot.waiting) {
-                forward_to_peer(now_us, self.ownership.vmac, peer, waiting.frame, io);
+                forward_to_peer(now_us, self.stepper.ownership.vmac, peer, waiting.frame, io);
             }
         }
     }

@@ -9,7 +9,7 @@ use super::phase::Phase;
 use super::probes::Notice;
 use super::state::State;
 use super::{MAX_EXPIRED, REPORT_INTERVAL_US, Tracker};
-use crate::replica::primary::step::Now;
+use crate::replica::stepper::Now;
 
 /// How long a closed connection is retained, in case the last ACK is lost.
 const LINGER_US: u64 = 1_000_000;

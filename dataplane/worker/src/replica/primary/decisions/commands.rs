@@ -5,11 +5,11 @@ use engine::pool::BackendCounts;
 use engine::settings::PoolSettings;
 use engine::shard::{BackendChange, BackendUpdate, Input, Shard};
 
+use super::Decisions;
 use super::writers::{address_of, fixed_address};
 use crate::io::Io;
 use crate::nic::Nic;
-use crate::replica::Replica;
-use crate::replica::primary::step::Now;
+use crate::replica::stepper::{Now, Stepper};
 
 /// Returns the command that gives a backend the weight in `counts`, or `None` if it has no identity yet.
 #[must_use]
@@ -52,56 +52,66 @@ fn locate(pools: &[PoolSettings], shard: &Shard, command: &Command) -> Option<(u
     by_name.filter(has_address).or_else(|| candidates.find(has_address)).or(by_name)
 }
 
-impl<N: Nic> Replica<N> {
+/// Returns the update that gives a backend a recorded weight, unless it has that weight.
+fn update_for(
+    pools: &[PoolSettings],
+    shard: &Shard,
+    (pool, backend): (u16, u16),
+    recorded: Option<Weight>,
+) -> Option<BackendUpdate> {
+    let configured = pools[usize::from(pool)].backends[usize::from(backend)].weight;
+    let recorded = recorded.filter(|weight| weight.set == 0 || weight.configured == configured);
+    let weight = recorded.map_or(configured, |weight| weight.set);
+
+    let change = BackendChange::Weight(weight);
+    (shard.pools().backends_of(pool).nth(backend.into())?.weight != weight)
+        .then_some(BackendUpdate { pool, backend, change, ends: false })
+}
+
+impl Decisions {
     /// Applies each command once, as soon as its backend exists. Returns false if the log or the gate is full.
-    pub(super) fn restore_commands(&mut self, orders: &Orders, now: Now, io: &mut Io<N>) -> bool {
+    pub(super) fn restore_commands<N: Nic>(
+        &mut self,
+        stepper: &mut Stepper<N>,
+        orders: &Orders,
+        now: Now,
+        io: &mut Io<N>,
+    ) -> bool {
         let commands = orders.record.commands.all();
-        self.decisions.applied.retain(|applied| commands.binary_search(applied).is_ok());
+        self.applied.retain(|applied| commands.binary_search(applied).is_ok());
 
         for command in commands {
-            let Err(position) = self.decisions.applied.binary_search(command) else { continue };
+            let Err(position) = self.applied.binary_search(command) else { continue };
             let mut is_everywhere = true;
-            for index in 0..self.shards.slots.len() {
-                let shard = &self.shards.slots[index].shard;
-                let Some(backend) = locate(&self.config.shard.pools, shard, command) else {
+            for index in 0..stepper.shards.slots.len() {
+                let shard = &stepper.shards.slots[index].shard;
+                let Some(backend) = locate(&stepper.config.shard.pools, shard, command) else {
                     is_everywhere = false;
                     continue;
                 };
-                if let Some(update) = self.update_for(shard, backend, command.weight)
-                    && !self.log_and_step(index, now, Input::Command(&update), io)
+                if let Some(update) =
+                    update_for(&stepper.config.shard.pools, shard, backend, command.weight)
+                    && !stepper.log_and_step(index, now, Input::Command(&update), io)
                 {
                     return false;
                 }
             }
             if is_everywhere {
-                self.decisions.applied.insert(position, command.clone());
+                self.applied.insert(position, command.clone());
             }
         }
         true
     }
 
-    /// Returns the update that gives a backend a recorded weight, unless it has that weight.
-    fn update_for(
-        &self,
-        shard: &Shard,
-        (pool, backend): (u16, u16),
-        recorded: Option<Weight>,
-    ) -> Option<BackendUpdate> {
-        let configured =
-            self.config.shard.pools[usize::from(pool)].backends[usize::from(backend)].weight;
-        let recorded = recorded.filter(|weight| weight.set == 0 || weight.configured == configured);
-        let weight = recorded.map_or(configured, |weight| weight.set);
-
-        let change = BackendChange::Weight(weight);
-        (shard.pools().backends_of(pool).nth(backend.into())?.weight != weight)
-            .then_some(BackendUpdate { pool, backend, change, ends: false })
-    }
-
     /// Returns the commands that make the record agree with the first shard.
-    pub(super) fn observe_commands(&self, recorded: &Commands) -> Vec<Command> {
-        let shard = self.shards.slots.first().map(|slot| &slot.shard);
+    pub(super) fn observe_commands<N: Nic>(
+        &self,
+        stepper: &Stepper<N>,
+        recorded: &Commands,
+    ) -> Vec<Command> {
+        let shard = stepper.shards.slots.first().map(|slot| &slot.shard);
         let mut in_effect = Vec::new();
-        for (pool, backends) in self
+        for (pool, backends) in stepper
             .config
             .shard
             .pools
@@ -122,7 +132,7 @@ impl<N: Nic> Replica<N> {
             applied.weight.is_some()
                 && in_effect.binary_search_by_key(&key, |it| (&it.pool, &it.backend)).is_err()
         };
-        let ended = self.decisions.applied.iter().filter(has_ended);
+        let ended = self.applied.iter().filter(has_ended);
         let mut changes = Vec::from_iter(ended.map(|old| Command { weight: None, ..old.clone() }));
 
         changes.extend(in_effect.into_iter().filter(|command| {

@@ -15,10 +15,10 @@ use std::sync::Arc;
 use contract::decisions::{Command, Observation, Orders};
 use engine::shard::Input;
 
-use super::step::Now;
 use crate::io::{Io, MAIN_WORKER};
 use crate::nic::Nic;
 use crate::replica::Replica;
+use crate::replica::stepper::{Now, Stepper};
 
 pub use commands::command_for;
 
@@ -67,74 +67,58 @@ impl Decisions {
     pub fn held(&self) -> &[u16] {
         &self.held
     }
-}
 
-impl<N: Nic> Replica<N> {
     /// Restores and releases what is due. Returns false if the shards must not be stepped until a later call succeeds.
     #[cold]
-    pub(super) fn sync_decisions(&mut self, now: Now, io: &mut Io<N>) -> bool {
-        if self.decisions.is_restore_due {
-            if let Some(orders) = self.decisions.orders.clone()
-                && !(self.restore_commands(&orders, now, io)
-                    && self.restore_writers(&orders, now, io))
+    pub(super) fn sync<N: Nic>(
+        &mut self,
+        stepper: &mut Stepper<N>,
+        now: Now,
+        io: &mut Io<N>,
+    ) -> bool {
+        if self.is_restore_due {
+            if let Some(orders) = self.orders.clone()
+                && !(self.restore_commands(stepper, &orders, now, io)
+                    && self.restore_writers(stepper, &orders, now, io))
             {
                 return false;
             }
-            self.decisions.is_restore_due = false;
-            self.decisions.is_observation_due = io.index == MAIN_WORKER;
+            self.is_restore_due = false;
+            self.is_observation_due = io.index == MAIN_WORKER;
         }
 
-        self.decisions.is_release_due = !self.release_pools(now, io);
+        self.is_release_due = !self.release_pools(stepper, now, io);
         true
     }
 
     /// Schedules the work that follows from marks, which a step can set at any time.
-    pub(super) fn review_marks(&mut self, io: &Io<N>) {
-        let is_releasable = |index| self.next_recorded_pool(index).is_some();
-        self.decisions.is_release_due |= (0..self.shards.slots.len()).any(is_releasable);
-        self.decisions.is_observation_due |= io.index == MAIN_WORKER && self.has_unrecorded_mark();
-    }
-
-    /// Returns whether there is an observation for the control plane. Only the main worker makes them.
-    #[inline]
-    pub fn has_observation(&self) -> bool {
-        let Decisions { is_observation_due, is_restore_due, .. } = self.decisions;
-        is_observation_due && !is_restore_due && !self.settings_due && self.ownership.in_service
+    pub(super) fn review_marks<N: Nic>(&mut self, stepper: &Stepper<N>, io: &Io<N>) {
+        let is_releasable = |index| self.next_recorded_pool(stepper, index).is_some();
+        self.is_release_due |= (0..stepper.shards.slots.len()).any(is_releasable);
+        self.is_observation_due |= io.index == MAIN_WORKER && self.has_unrecorded_mark(stepper);
     }
 
     #[cold]
-    pub fn take_observation(&mut self) -> Option<Observation> {
-        self.decisions.is_observation_due = false;
-        let choice = self.decisions.choice.take();
-        let orders = self.decisions.orders.as_ref()?;
+    pub fn take_observation<N: Nic>(&mut self, stepper: &Stepper<N>) -> Option<Observation> {
+        self.is_observation_due = false;
+        let choice = self.choice.take();
+        let orders = self.orders.as_ref()?;
 
         let has_authority = orders.is_current || choice.is_some();
-        let name = |pool: &u16| self.config.shard.pools[usize::from(*pool)].name.clone();
+        let name = |pool: &u16| stepper.config.shard.pools[usize::from(*pool)].name.clone();
         Some(Observation {
-            writers: has_authority.then(|| self.observe_writers(&orders.record.writers, choice)),
-            commands: self.observe_commands(&orders.record.commands),
-            held: self.decisions.held.iter().map(name).collect(),
+            writers: has_authority
+                .then(|| self.observe_writers(stepper, &orders.record.writers, choice)),
+            commands: self.observe_commands(stepper, &orders.record.commands),
+            held: self.held.iter().map(name).collect(),
         })
     }
 
-    /// Declares at an operator's request that a backend has the current data, if its pool is held. Returns false if this
-    /// node is not active.
-    pub fn choose_backend(&mut self, (pool, backend): (u16, u16)) -> bool {
-        if !self.ownership.serves() || self.settings_due || self.decisions.is_restore_due {
-            return false;
-        }
-        if self.decisions.held.contains(&pool) {
-            self.decisions.choice = Some((pool, backend));
-            self.decisions.is_observation_due = true;
-        }
-        true
-    }
-
     /// Returns false if the log or the gate is full.
-    fn release_pools(&mut self, now: Now, io: &mut Io<N>) -> bool {
-        for index in 0..self.shards.slots.len() {
-            while let Some(pool) = self.next_recorded_pool(index) {
-                if !self.log_and_step(index, now, Input::ConfirmRecord(pool), io) {
+    fn release_pools<N: Nic>(&self, stepper: &mut Stepper<N>, now: Now, io: &mut Io<N>) -> bool {
+        for index in 0..stepper.shards.slots.len() {
+            while let Some(pool) = self.next_recorded_pool(stepper, index) {
+                if !stepper.log_and_step(index, now, Input::ConfirmRecord(pool), io) {
                     return false;
                 }
             }
@@ -142,14 +126,39 @@ impl<N: Nic> Replica<N> {
         true
     }
 
-    fn next_recorded_pool(&self, index: usize) -> Option<u16> {
-        let Decisions { orders, held, .. } = &self.decisions;
-        self.shards.slots[index].shard.pools().unrecorded().find(|pool| {
+    fn next_recorded_pool<N: Nic>(&self, stepper: &Stepper<N>, index: usize) -> Option<u16> {
+        let Decisions { orders, held, .. } = self;
+        stepper.shards.slots[index].shard.pools().unrecorded().find(|pool| {
             orders.as_ref().is_none_or(|orders| {
                 orders.is_settled
                     && !held.contains(pool)
-                    && self.is_recorded(index, *pool, &orders.record.writers)
+                    && stepper.is_recorded(index, *pool, &orders.record.writers)
             })
         })
+    }
+}
+
+impl<N: Nic> Replica<N> {
+    /// Returns whether there is an observation for the control plane. Only the main worker makes them.
+    #[inline]
+    pub fn has_observation(&self) -> bool {
+        let Decisions { is_observation_due, is_restore_due, .. } = self.decisions;
+        is_observation_due
+            && !is_restore_due
+            && !self.reload.is_due
+            && self.stepper.ownership.in_service
+    }
+
+    /// Declares at an operator's request that a backend has the current data, if its pool is held. Returns false if this
+    /// node is not active.
+    pub fn choose_backend(&mut self, (pool, backend): (u16, u16)) -> bool {
+        if !self.stepper.ownership.serves() || self.reload.is_due || self.decisions.is_restore_due {
+            return false;
+        }
+        if self.decisions.held.contains(&pool) {
+            self.decisions.choice = Some((pool, backend));
+            self.decisions.is_observation_due = true;
+        }
+        true
     }
 }

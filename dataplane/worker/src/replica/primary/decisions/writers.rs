@@ -11,10 +11,10 @@ use engine::shard::{
     BackendChange, BackendMark, BackendUpdate, Input, PoolUpdate, ReplayCause, Shard, Staleness,
 };
 
+use super::Decisions;
 use crate::io::Io;
 use crate::nic::Nic;
-use crate::replica::Replica;
-use crate::replica::primary::step::Now;
+use crate::replica::stepper::{Now, Stepper};
 
 pub(super) fn fixed_address(config: &BackendConfig) -> Option<SocketAddr> {
     config.host.is_empty().then(|| config.endpoint.into())
@@ -85,10 +85,16 @@ fn first_mark(
     }
 }
 
-impl<N: Nic> Replica<N> {
+impl Decisions {
     /// Holds or restores each pool that needs the record. Returns false if the log or the gate is full.
-    pub(super) fn restore_writers(&mut self, orders: &Orders, now: Now, io: &mut Io<N>) -> bool {
-        let (settings, writers) = (Arc::clone(&self.config.shard), &orders.record.writers);
+    pub(super) fn restore_writers<N: Nic>(
+        &mut self,
+        stepper: &mut Stepper<N>,
+        orders: &Orders,
+        now: Now,
+        io: &mut Io<N>,
+    ) -> bool {
+        let (settings, writers) = (Arc::clone(&stepper.config.shard), &orders.record.writers);
         let recorded = || (0..).zip(&settings.pools).filter(|(_, pool)| pool.needs_record());
         let is_held = |pool| {
             !orders.is_current
@@ -97,76 +103,78 @@ impl<N: Nic> Replica<N> {
 
         let held =
             Vec::from_iter(recorded().filter(|(_, pool)| is_held(pool)).map(|(index, _)| index));
-        if held != self.decisions.held {
-            self.decisions.is_cold |= !held.is_empty();
-            self.decisions.held = held;
-            self.reclaim_writers(now.local_us);
+        if held != self.held {
+            self.is_cold |= !held.is_empty();
+            self.held = held;
+            stepper.reclaim_writers(now.local_us);
         }
 
         for (pool, config) in recorded() {
-            let is_new = !self.decisions.restored.contains(&config.name);
-            for index in 0..self.shards.slots.len() {
+            let is_new = !self.restored.contains(&config.name);
+            for index in 0..stepper.shards.slots.len() {
                 let is_done = is_held(config)
-                    || self.restore_marks(index, pool, is_new, writers, now, io)
-                        && (!is_new || self.restore_writer(index, pool, writers, now, io));
+                    || self.restore_marks(stepper, (index, pool), is_new, writers, now, io)
+                        && (!is_new
+                            || self.restore_writer(stepper, (index, pool), writers, now, io));
 
                 // Until this node's term is recorded, another node could start with an earlier record.
-                let must_wait = (is_held(config) || is_new && self.decisions.is_cold)
-                    && self.shards.slots[index].shard.pools().unrecorded().all(|it| it != pool);
+                let must_wait = (is_held(config) || is_new && self.is_cold)
+                    && stepper.shards.slots[index].shard.pools().unrecorded().all(|it| it != pool);
                 let input = Input::AwaitRecord { pool, keeps_writer: false };
-                if !is_done || must_wait && !self.log_and_step(index, now, input, io) {
+                if !is_done || must_wait && !stepper.log_and_step(index, now, input, io) {
                     return false;
                 }
             }
             if is_new && !is_held(config) {
-                self.decisions.restored.insert(config.name.clone());
+                self.restored.insert(config.name.clone());
             }
         }
         true
     }
 
-    fn restore_marks(
-        &mut self,
-        index: usize,
-        pool: u16,
+    fn restore_marks<N: Nic>(
+        &self,
+        stepper: &mut Stepper<N>,
+        (index, pool): (usize, u16),
         is_new: bool,
         writers: &Writers,
         now: Now,
         io: &mut Io<N>,
     ) -> bool {
-        let settings = Arc::clone(&self.config.shard);
+        let settings = Arc::clone(&stepper.config.shard);
         let config = &settings.pools[usize::from(pool)];
         let entry = entry_of(writers, &settings.pools, config);
 
-        let marks = self.shards.slots[index].shard.pools().marks().filter(|own| own.pool == pool);
+        let marks =
+            stepper.shards.slots[index].shard.pools().marks().filter(|own| own.pool == pool);
         for own in Vec::from_iter(marks) {
-            let new = match is_new && self.decisions.is_cold {
+            let new = match is_new && self.is_cold {
                 true => first_mark(own, config, entry, writers),
                 false => recorded_mark(writers, own.address).unwrap_or_default(),
             };
             let input = Input::Staleness((pool, own.backend), new);
-            if new > own.staleness && !self.log_and_step(index, now, input, io) {
+            if new > own.staleness && !stepper.log_and_step(index, now, input, io) {
                 return false;
             }
         }
         true
     }
 
-    fn restore_writer(
-        &mut self,
-        index: usize,
-        pool: u16,
+    fn restore_writer<N: Nic>(
+        &self,
+        stepper: &mut Stepper<N>,
+        (index, pool): (usize, u16),
         writers: &Writers,
         now: Now,
         io: &mut Io<N>,
     ) -> bool {
-        let settings = Arc::clone(&self.config.shard);
+        let settings = Arc::clone(&stepper.config.shard);
         let config = &settings.pools[usize::from(pool)];
         let entry =
             entry_of(writers, &settings.pools, config).filter(|_| config.has_single_writer());
         let Some(recorded) = entry.and_then(|entry| entry.writer.as_ref()) else { return true };
 
-        let shard = &self.shards.slots[index].shard;
+        let shard = &stepper.shards.slots[index].shard;
         let found = backends(shard, pool, config)
             .find(|(.., address)| *address == Some(recorded.address))
             .or_else(|| {
@@ -181,61 +189,50 @@ impl<N: Nic> Replica<N> {
             let port = if backend_config.endpoint.port == 0 { writer.port } else { 0 };
             let change = BackendChange::Address(Endpoint { port, ..writer });
             let update = BackendUpdate { pool, backend, change, ends: false };
-            if !self.log_and_step(index, now, Input::Command(&update), io) {
+            if !stepper.log_and_step(index, now, Input::Command(&update), io) {
                 return false;
             }
         }
 
         // The previous primary's shards know whether it has used the writer.
-        if is_writer && !self.decisions.is_cold {
+        if is_writer && !self.is_cold {
             return true;
         }
         let input = Input::AwaitRecord { pool, keeps_writer: true };
-        (is_writer || self.update_pool(index, now, PoolUpdate::new(pool, Some(writer)), io))
-            && self.log_and_step(index, now, input, io)
+        (is_writer || stepper.update_pool(index, now, PoolUpdate::new(pool, Some(writer)), io))
+            && stepper.log_and_step(index, now, input, io)
     }
 
-    /// Returns whether the record has the writer and the stale marks of a pool in the shard at `index`.
-    pub(super) fn is_recorded(&self, index: usize, pool: u16, writers: &Writers) -> bool {
-        let config = self.config.shard.pools.get(usize::from(pool)).filter(|it| it.needs_record());
-        let own = self.shards.slots[index].shard.pools().writer_address(pool).map(SocketAddr::from);
-        let has_writer = config.is_none_or(|config| {
-            let entry = writers.pools.get(&config.name);
-            entry.is_some_and(|entry| entry.writer.as_ref().map(|writer| writer.address) == own)
-        });
-
-        let mut stale =
-            self.marks_of(index).filter(|(own, _)| own.pool == pool && own.staleness.is_stale());
-        has_writer
-            && stale.all(|(own, _)| recorded_mark(writers, own.address) >= Some(own.staleness))
-    }
-
-    pub(super) fn has_unrecorded_mark(&self) -> bool {
-        let Some(orders) = &self.decisions.orders else { return false };
-        self.observed_marks()
+    pub(super) fn has_unrecorded_mark<N: Nic>(&self, stepper: &Stepper<N>) -> bool {
+        let Some(orders) = &self.orders else { return false };
+        self.observed_marks(stepper)
             .any(|(own, latest)| recorded_mark(&orders.record.writers, own.address) < Some(latest))
     }
 
     /// Returns the first shard's marks in the pools that are not held, each with the latest value of any shard.
-    fn observed_marks(&self) -> impl Iterator<Item = (BackendMark, Staleness)> {
-        let marks = self.marks_of(0).filter(|(own, _)| !self.decisions.held.contains(&own.pool));
+    fn observed_marks<N: Nic>(
+        &self,
+        stepper: &Stepper<N>,
+    ) -> impl Iterator<Item = (BackendMark, Staleness)> {
+        let marks = stepper.marks_of(0).filter(|(own, _)| !self.held.contains(&own.pool));
         marks.map(|(own, node)| (own, own.observed.max(node.live())))
     }
 
     /// Returns what the record should be. `choice` is a backend that ends the hold of its pool.
-    pub(super) fn observe_writers(
+    pub(super) fn observe_writers<N: Nic>(
         &self,
+        stepper: &Stepper<N>,
         recorded: &Writers,
         choice: Option<(u16, u16)>,
     ) -> Writers {
-        let Some(shard) = self.shards.slots.first().map(|slot| &slot.shard) else {
+        let Some(shard) = stepper.shards.slots.first().map(|slot| &slot.shard) else {
             return recorded.clone();
         };
-        let (pools, mut new) = (&self.config.shard.pools, Writers::default());
+        let (pools, mut new) = (&stepper.config.shard.pools, Writers::default());
 
         for (index, pool) in (0..).zip(pools).filter(|(_, pool)| pool.needs_record()) {
             let chosen = choice.filter(|(pool, _)| *pool == index).map(|(_, backend)| backend);
-            let is_held = self.decisions.held.contains(&index) && chosen.is_none();
+            let is_held = self.held.contains(&index) && chosen.is_none();
             let own = shard.pools().writer_address(index).map(SocketAddr::from);
             let previous = entry_of(recorded, pools, pool).and_then(|entry| entry.writer.clone());
 
@@ -260,16 +257,16 @@ impl<N: Nic> Replica<N> {
         // A removed backend is no longer known to be current, but stays stale.
         let is_kept = |address: &SocketAddr, bits: &mut u32| {
             Staleness::from_bits(*bits).is_stale()
-                || self.marks_of(0).any(|(own, _)| own.address == (*address).into())
+                || stepper.marks_of(0).any(|(own, _)| own.address == (*address).into())
         };
         new.marks.clone_from(&recorded.marks);
         new.marks.retain(is_kept);
-        for (own, latest) in self.observed_marks() {
+        for (own, latest) in self.observed_marks(stepper) {
             let bits = new.marks.entry(own.address.into()).or_default();
             *bits = latest.bits().max(*bits);
         }
 
-        for (own, node) in self.marks_of(0) {
+        for (own, node) in stepper.marks_of(0) {
             let Some((_, chosen)) = choice.filter(|(pool, _)| *pool == own.pool) else { continue };
             let known = recorded_mark(recorded, own.address).unwrap_or_default();
             let latest = known.max(own.observed).max(node.live());
@@ -280,5 +277,22 @@ impl<N: Nic> Replica<N> {
             new.marks.insert(own.address.into(), mark.bits());
         }
         new
+    }
+}
+
+impl<N: Nic> Stepper<N> {
+    /// Returns whether the record has the writer and the stale marks of a pool in the shard at `index`.
+    pub(super) fn is_recorded(&self, index: usize, pool: u16, writers: &Writers) -> bool {
+        let config = self.config.shard.pools.get(usize::from(pool)).filter(|it| it.needs_record());
+        let own = self.shards.slots[index].shard.pools().writer_address(pool).map(SocketAddr::from);
+        let has_writer = config.is_none_or(|config| {
+            let entry = writers.pools.get(&config.name);
+            entry.is_some_and(|entry| entry.writer.as_ref().map(|writer| writer.address) == own)
+        });
+
+        let mut stale =
+            self.marks_of(index).filter(|(own, _)| own.pool == pool && own.staleness.is_stale());
+        has_writer
+            && stale.all(|(own, _)| recorded_mark(writers, own.address) >= Some(own.staleness))
     }
 }

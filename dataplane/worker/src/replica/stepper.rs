@@ -1,22 +1,31 @@
-//! The only path by which a primary changes a shard: it checks for space, runs the step, and logs its decisions and
-//! its input.
+//! The shards, together with the log of their inputs. This is the only path by which a primary changes a shard: it
+//! checks for space, runs the step, and logs its decisions and its input.
 
 use contract::GateMode;
 use engine::shard::{Input, Shard};
 use engine::time::Instant;
 use engine::wire::ethernet::Mac;
-use replication::Loan;
+use replication::{Loan, RecordKind};
 
-use crate::io::Io;
+use crate::config::GroupConfig;
+use crate::io::{Io, Ownership};
 use crate::nic::Nic;
-use crate::replica::encoding::{self, encode};
 
-use super::budget::Budget;
-use super::early::LastSent;
-use super::egress::FrameEgress;
-use crate::replica::Replica;
-use crate::replica::log::WorkerLog;
-use crate::replica::shards::{Slot, Waiting};
+use super::encoding::{self, encode};
+use super::log::WorkerLog;
+use super::primary::budget::Budget;
+use super::primary::early::LastSent;
+use super::primary::egress::FrameEgress;
+use super::shards::{Shards, Slot, Waiting};
+
+/// What every step needs, in any role.
+pub(crate) struct Stepper<N: Nic> {
+    /// The group's configuration as of the last reload.
+    pub config: GroupConfig,
+    pub ownership: Ownership,
+    pub shards: Shards<N::Frame>,
+    pub log: WorkerLog<N::Frame>,
+}
 
 /// The time of the current iteration, as shard time and as local time.
 #[derive(Clone, Copy, Debug)]
@@ -37,7 +46,7 @@ pub(super) struct Step<'a, N: Nic> {
 }
 
 impl<N: Nic> Step<'_, N> {
-    /// Steps the shard and logs the input. The caller must have checked [`Replica::has_capacity`]. If `loan` is set,
+    /// Steps the shard and logs the input. The caller must have checked [`Stepper::has_capacity`]. If `loan` is set,
     /// it must add the frames of the large segments to the log's loans.
     #[inline(always)]
     pub fn run(self, now: Now, input: Input<'_>, loan: Option<Loan>, io: &mut Io<N>) {
@@ -76,9 +85,14 @@ impl<N: Nic> Step<'_, N> {
     }
 }
 
-impl<N: Nic> Replica<N> {
+impl<N: Nic> Stepper<N> {
+    #[inline]
+    pub fn now(&mut self, local_us: u64) -> Now {
+        Now { shard: self.shards.time(local_us), local_us }
+    }
+
     /// Logs an input and steps the shard at `index`. Returns false if the input is blocked by back-pressure.
-    pub(in crate::replica) fn log_and_step(
+    pub(super) fn log_and_step(
         &mut self,
         index: usize,
         now: Now,
@@ -115,7 +129,7 @@ impl<N: Nic> Replica<N> {
     /// Returns whether a record fits into the log and, if `may_send` is set, a step's packets into the gate and port.
     /// A state transfer can also withhold capacity.
     #[inline]
-    pub(in crate::replica) fn has_capacity(
+    pub(super) fn has_capacity(
         &self,
         index: usize,
         body_len: usize,
@@ -137,5 +151,26 @@ impl<N: Nic> Replica<N> {
             }
             GateMode::Open => lan.free_space().min(log.gate.free_slots()) >= max_packets,
         }
+    }
+
+    /// Appends the digests of the shards that were stepped, and closes the batches.
+    pub fn end_batch(&mut self, io: &mut Io<N>) {
+        let log = &mut self.log;
+        if log.channels.is_empty() {
+            return;
+        }
+        for (index, slot) in self.shards.slots.iter_mut().enumerate() {
+            if slot.touched && log.needs_records(index) {
+                let digest = slot.shard.digest().to_le_bytes();
+                // If a required log is full, retry in the next batch. A joining node gets a digest after the next step.
+                slot.touched =
+                    log.append(index, slot.index, RecordKind::Digest, &[&digest], None).required;
+            }
+        }
+        io.counters.batches += log.close_batches();
+    }
+
+    pub fn announce(&mut self, now_us: u64, io: &mut Io<N>) {
+        io.announce(&mut self.ownership, now_us, &self.config.shard.pools);
     }
 }
