@@ -50,8 +50,8 @@ impl Neighbors {
             load(6),
             skip(ipv6::PROTOCOL_ICMPV6, 0, 4),
             load(ipv6::HEADER_LEN),
-            skip(icmpv6::NEIGHBOUR_SOLICITATION, 1, 0),
-            skip(icmpv6::NEIGHBOUR_ADVERTISEMENT, 0, 1),
+            skip(icmpv6::NEIGHBOR_SOLICITATION, 1, 0),
+            skip(icmpv6::NEIGHBOR_ADVERTISEMENT, 0, 1),
             accept(u32::MAX),
             accept(0),
         ])?;

@@ -1,6 +1,6 @@
 //! The deterministic shard: wire formats, TCP, timers and the services built on top of TCP.
 //!
-//! A shard is a state machine: `step(now, segments) -> packets`. Time and input are passed as arguments, and packets
+//! A shard is a state machine: `apply(now, input) -> packets`. Time and input are passed as arguments, and packets
 //! are emitted through an [`egress::Egress`]. The same inputs produce the same state and the same packets on every
 //! node, in both debug and release builds.
 //!

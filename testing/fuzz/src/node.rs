@@ -628,7 +628,7 @@ fn validate_ipv6(packet: &[u8]) {
                 !(icmpv6::is_error(kind) && is_ours),
                 "a node may forward ICMPv6 errors but must not originate them"
             );
-            if [icmpv6::NEIGHBOUR_SOLICITATION, icmpv6::NEIGHBOUR_ADVERTISEMENT].contains(&kind) {
+            if [icmpv6::NEIGHBOR_SOLICITATION, icmpv6::NEIGHBOR_ADVERTISEMENT].contains(&kind) {
                 assert!(ndp::Message::parse(&ip, Checksums::Trusted).is_ok());
             }
         }

@@ -4,7 +4,7 @@ use arrayvec::ArrayString;
 
 use crate::addr::{Endpoint, Flow};
 use crate::relay::{Coverage, Protection, ReplayCause};
-use crate::service::relay::Why;
+use crate::service::relay::EndReason;
 use crate::settings::Settings;
 use crate::tcp::State;
 use crate::tcp::tcb::{Tcb, TcbFlags};
@@ -33,8 +33,8 @@ pub struct ConnectionEnd {
     pub lasted_us: u64,
     /// Time that the client waited for a backend, in milliseconds.
     pub waited_ms: u32,
-    pub why: Why,
-    /// Whether the [limit](Why::Limit) that ended the connection is its idle timeout.
+    pub reason: EndReason,
+    /// Whether the [limit](EndReason::Limit) that ended the connection is its idle timeout.
     pub is_idle: bool,
     /// The connection's replay state, if its pool had replay enabled.
     pub coverage: Option<Coverage>,
@@ -51,7 +51,7 @@ impl ConnectionEnd {
     /// Returns the name of the reason in the connection log.
     #[must_use]
     pub fn reason(&self) -> &'static str {
-        if self.is_idle { "idle_timeout" } else { self.why.name() }
+        if self.is_idle { "idle_timeout" } else { self.reason.name() }
     }
 
     /// Returns `POOL/BACKEND`, truncated to 128 bytes, if a reload has removed the backend. The indices
@@ -81,7 +81,7 @@ impl ConnectionEnd {
             bytes_out: 0,
             lasted_us: 0,
             waited_ms: 0,
-            why: Why::Unknown,
+            reason: EndReason::Unknown,
             is_idle: false,
             coverage: None,
             replay_cause: None,
@@ -120,7 +120,10 @@ impl EndLog {
             return;
         };
         // Failures are logged even if the connection carried no payload.
-        let by_client = matches!(ended.why, Why::Closed | Why::ClientClosed | Why::ClientReset);
+        let by_client = matches!(
+            ended.reason,
+            EndReason::Closed | EndReason::ClientClosed | EndReason::ClientReset
+        );
         if clients.log_skips_empty && by_client && ended.bytes_in == 0 && ended.bytes_out == 0 {
             return;
         }
@@ -168,17 +171,17 @@ pub(crate) fn end(tcb: &Tcb, now: Instant, config: &Settings) -> Option<End> {
 }
 
 /// Returns the reason that the connection log gives for the end of a client's TCP connection.
-pub(crate) fn close_reason(tcb: &Tcb, now: Instant, config: &Settings) -> Why {
+pub(crate) fn close_reason(tcb: &Tcb, now: Instant, config: &Settings) -> EndReason {
     // Few clients wait for the backend's `close_notify` (RFC 8446 6.1), so their kernels respond to it with a RST.
     let has_closed =
         tcb.has(TcbFlags::INPUT_ENDED) || tcb.has(TcbFlags::TLS) && tcb.has(TcbFlags::CLOSING);
     match end(tcb, now, config) {
-        _ if tcb.has(TcbFlags::IDLE) => Why::Limit,
-        Some(End::Reset) if has_closed && tcb.send.is_empty() => Why::Closed,
-        Some(End::Reset | End::Refused) => Why::ClientReset,
-        Some(End::TimedOut) => Why::ClientSilent,
-        Some(End::Aborted) => Why::Limit,
-        Some(End::Closed) | None => Why::Closed,
+        _ if tcb.has(TcbFlags::IDLE) => EndReason::Limit,
+        Some(End::Reset) if has_closed && tcb.send.is_empty() => EndReason::Closed,
+        Some(End::Reset | End::Refused) => EndReason::ClientReset,
+        Some(End::TimedOut) => EndReason::ClientSilent,
+        Some(End::Aborted) => EndReason::Limit,
+        Some(End::Closed) | None => EndReason::Closed,
     }
 }
 

@@ -23,7 +23,7 @@ pub(crate) use usage::{Usage, source_id};
 use crate::addr::Flow;
 use crate::group::Group;
 use crate::retired::Files;
-use crate::service::relay::{Relay, Why};
+use crate::service::relay::{EndReason, Relay};
 use crate::service::{ByteStream, ServiceState};
 use crate::settings::Settings;
 use crate::snapshot::{Reader, SnapshotError};
@@ -189,7 +189,7 @@ impl Connections<'_> {
             bytes_in: tcb.bytes_in,
             bytes_out: tcb.bytes_out,
             lasted_us: self.now.since_us(tcb.opened_at),
-            why: close_reason(tcb, self.now, self.config),
+            reason: close_reason(tcb, self.now, self.config),
             tls_failure: session.and_then(|session| session.failure),
             tls_version: session.and_then(|session| Some(session.details.as_ref()?.version)),
             ..ConnectionEnd::new(tcb.flow, self.files.current_version(tcb.service))
@@ -197,7 +197,7 @@ impl Connections<'_> {
         if let Some(relay) = self.slots.relay(id) {
             describe(&mut end, relay);
         }
-        end.is_idle = tcb.has(TcbFlags::IDLE) && end.why == Why::Limit;
+        end.is_idle = tcb.has(TcbFlags::IDLE) && end.reason == EndReason::Limit;
         self.end_log.record(self.config, tcb.service, end);
     }
 

@@ -3,7 +3,7 @@
 use crate::addr::Flow;
 use crate::hash::flow_hash;
 use crate::service::ServiceState;
-use crate::service::relay::{Mode, Phase, Relay, Side, Why};
+use crate::service::relay::{EndReason, Mode, Phase, Relay, Side};
 use crate::settings::Settings;
 use crate::snapshot::{Reader, Snapshot, SnapshotError, Writer, ensure};
 use crate::table::FlowTable;
@@ -136,11 +136,11 @@ impl Slots {
     pub fn record_idle(&mut self, id: u32) {
         let client = self.owner_of(id);
         self.tcb_mut(client).into_iter().for_each(|tcb| tcb.set(TcbFlags::IDLE));
-        self.set_end_reason(client, Why::Limit);
+        self.set_end_reason(client, EndReason::Limit);
     }
 
     /// Records the close reason for the client leg of a relay.
-    pub fn set_end_reason(&mut self, client: u32, reason: Why) {
+    pub fn set_end_reason(&mut self, client: u32, reason: EndReason) {
         if let Some((_, relay)) = self.leg(client)
             && !relay.is_attached(Side::Backend)
         {

@@ -3,7 +3,7 @@
 use super::{Account, ForwardContext, ForwardReport, Forwarded, REMOVED};
 use crate::connections::ConnectionEnd;
 use crate::pool::Pool;
-use crate::service::relay::Why;
+use crate::service::relay::EndReason;
 use crate::settings::ProxyHeader;
 use crate::sticky::Holder;
 
@@ -78,7 +78,7 @@ impl Forwarded {
 impl ForwardContext<'_> {
     pub fn apply_reports(&mut self, reports: &[(u32, ForwardReport)]) {
         for &(id, report) in reports {
-            let ForwardReport { bytes_in, bytes_out, acked, why: reason } = report;
+            let ForwardReport { bytes_in, bytes_out, acked, reason } = report;
             let acks = u64::from(acked[0].0) << 32 | u64::from(acked[1].0);
             self.base.shared.digest.fold_all(&[
                 id.into(),
@@ -96,7 +96,7 @@ impl ForwardContext<'_> {
                 bytes_in: sum.bytes_in.saturating_add(bytes_in),
                 bytes_out: sum.bytes_out.saturating_add(bytes_out),
                 acked,
-                why: sum.why.or(reason),
+                reason: sum.reason.or(reason),
             };
             let pool = self.pools.get_mut(usize::from(pool));
             if let Some(backend) = pool.and_then(|pool| pool.backend(index)) {
@@ -179,7 +179,7 @@ impl ForwardContext<'_> {
         }
 
         self.table.get_mut(id).into_iter().for_each(|connection| connection.closed = false);
-        self.table.account_mut(id).sum.why = Why::default();
+        self.table.account_mut(id).sum.reason = EndReason::default();
         self.record_backend(id, &old);
         self.base.group.touch(old.pool.into());
         self.base.group.resume_hold(Holder::Forwarded(id), old.pool.into(), old.client.remote.addr);
@@ -257,9 +257,9 @@ impl ForwardContext<'_> {
         let ForwardReport { bytes_in, bytes_out, .. } = sum;
         let reason = match change {
             ForwardChange::Ended | ForwardChange::Closed if old.half_open => return,
-            ForwardChange::Ended | ForwardChange::Closed => sum.why,
-            ForwardChange::PortInUse => Why::NoPort,
-            _ => Why::NoBackend,
+            ForwardChange::Ended | ForwardChange::Closed => sum.reason,
+            ForwardChange::PortInUse => EndReason::NoPort,
+            _ => EndReason::NoBackend,
         };
         let ended_at = if old.closed { active_at } else { self.base.now };
         let lasted_us = ended_at.as_micros().saturating_sub(opened_us);
@@ -269,9 +269,9 @@ impl ForwardContext<'_> {
             bytes_out,
             lasted_us,
             waited_ms,
-            why: reason,
+            reason,
             // No other limit ends a forwarded connection.
-            is_idle: reason == Why::Limit,
+            is_idle: reason == EndReason::Limit,
             ..ConnectionEnd::new(old.client, self.base.files.current_version(old.service))
         };
         self.base.end_log.record(self.base.config, old.service, ended);
@@ -282,7 +282,7 @@ impl ForwardContext<'_> {
     pub fn end_matching(&mut self, ends: impl Fn(&Forwarded, &[Pool]) -> bool) {
         for id in 0..self.table.all().len() as u32 {
             if self.table.get(id).is_some_and(|entry| ends(entry, self.pools)) {
-                self.table.account_mut(id).sum.why = Why::Ordered;
+                self.table.account_mut(id).sum.reason = EndReason::BackendDisabled;
                 self.apply(id, ForwardChange::Closed);
             }
         }

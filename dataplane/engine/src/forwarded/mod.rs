@@ -43,7 +43,7 @@ use crate::pool::{Attempt, Pool, RetryRules};
 use crate::relay::BackendUpdate;
 use crate::retired::Files;
 use crate::seq::SeqNumber;
-use crate::service::relay::Why;
+use crate::service::relay::EndReason;
 use crate::settings::{ProxyHeader, Settings};
 use crate::snapshot::{Reader, SnapshotError, Writer};
 use crate::time::Instant;
@@ -241,7 +241,7 @@ pub struct ForwardReport {
     /// The latest ACK numbers of the client and the backend, or zeros if they are unknown.
     pub acked: [SeqNumber; 2],
     /// The reason why the connection ended, if it has ended.
-    pub why: Why,
+    pub reason: EndReason,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -256,7 +256,7 @@ pub(crate) struct Account {
 
 impl Account {
     pub fn save(&self, out: &mut Writer<'_>) {
-        let ForwardReport { bytes_in, bytes_out, acked, why: reason } = self.sum;
+        let ForwardReport { bytes_in, bytes_out, acked, reason } = self.sum;
         [self.opened_us, bytes_in, bytes_out].iter().for_each(|&value| out.u64(value));
         [self.waited_ms, acked[0].0, acked[1].0].iter().for_each(|&value| out.u32(value));
         out.u8(reason as u8);
@@ -270,9 +270,9 @@ impl Account {
         let mut acked = || Ok(SeqNumber(input.u32("forwarded connection ACK number")?));
         let acked = [acked()?, acked()?];
         let reason = input.u8("forwarded connection end reason")?;
-        let reason = Why::from_number(reason)
+        let reason = EndReason::from_number(reason)
             .ok_or_else(|| input.invalid("forwarded connection end reason", reason.into()))?;
-        let sum = ForwardReport { bytes_in, bytes_out, acked, why: reason };
+        let sum = ForwardReport { bytes_in, bytes_out, acked, reason };
         Ok(Account { opened_us, waited_ms, sum, active_at: now })
     }
 }

@@ -8,7 +8,7 @@ use crate::hash::flow_hash;
 use crate::pool::Pool;
 use crate::renumbering::PoolMap;
 use crate::retired::Files;
-use crate::service::relay::Why;
+use crate::service::relay::EndReason;
 use crate::settings::Settings;
 use crate::snapshot::{Reader, SnapshotError, Writer};
 use crate::table::FlowTable;
@@ -52,7 +52,8 @@ impl ForwardTable {
 
     /// Returns whether a command has terminated a connection.
     pub fn is_aborted(&self, id: u32) -> bool {
-        self.get(id).is_some_and(|entry| entry.closed) && self.account(id).sum.why == Why::Ordered
+        self.get(id).is_some_and(|entry| entry.closed)
+            && self.account(id).sum.reason == EndReason::BackendDisabled
     }
 
     pub fn memory_bytes(&self) -> usize {

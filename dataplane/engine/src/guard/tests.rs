@@ -129,11 +129,11 @@ impl Harness {
         }
         let mut segments = [verified(packet)];
         if self.shard.connections().look_up(&mut segments) {
-            let mut out = [0; MAX_ANSWER_LEN];
+            let mut out = [0; MAX_REPLY_LEN];
             let now = self.now();
             match self.guard.screen(&self.shard, now, &segments[0], &mut out) {
                 Verdict::Log => {}
-                Verdict::Answer(len) => return Response::Cookie(out[..len].to_vec()),
+                Verdict::Reply(len) => return Response::Cookie(out[..len].to_vec()),
                 Verdict::Reset => return Response::Reset,
                 Verdict::Drop => return Response::Nothing,
             }
@@ -337,11 +337,11 @@ fn burst_after_an_idle_period_is_served() {
             harness.step(&[]);
         }
         let syns: Vec<_> = (0..40).map(|client| syn(client, options())).collect();
-        let (mut batch, mut syn_acks, mut out) = (Vec::new(), Vec::new(), [0; MAX_ANSWER_LEN]);
+        let (mut batch, mut syn_acks, mut out) = (Vec::new(), Vec::new(), [0; MAX_REPLY_LEN]);
         for syn in &syns {
             let syn = verified(syn);
             match harness.guard.screen(&harness.shard, now, &syn, &mut out) {
-                Verdict::Answer(len) => syn_acks.push(out[..len].to_vec()),
+                Verdict::Reply(len) => syn_acks.push(out[..len].to_vec()),
                 _ => batch.push(syn),
             }
         }
@@ -399,7 +399,7 @@ fn segments_after_cookie_ack_belong_to_its_connection() {
     assert_eq!(harness.receive(&later), Response::Nothing);
     let mut segments: Vec<_> = [&ack, &later].map(|packet| verified(packet)).into();
     assert!(harness.shard.connections().look_up(&mut segments));
-    let (now, mut out) = (harness.now(), [0; MAX_ANSWER_LEN]);
+    let (now, mut out) = (harness.now(), [0; MAX_REPLY_LEN]);
     for segment in &segments {
         assert_eq!(harness.guard.screen(&harness.shard, now, segment, &mut out), Verdict::Log);
     }

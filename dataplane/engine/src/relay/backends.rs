@@ -5,7 +5,7 @@ use crate::connections::Slots;
 use crate::pool::{BackendCounts, Pool};
 use crate::relay::RelayContext;
 use crate::relay::replay::standby;
-use crate::service::relay::{Mode, Relay, Why};
+use crate::service::relay::{EndReason, Mode, Relay};
 use crate::tcp::tcb::TcbFlags;
 
 /// A command that changes the state of a backend.
@@ -77,7 +77,7 @@ impl RelayContext<'_> {
                 && self.slots.has(id, TcbFlags::ACCEPTED)
                 && self.mode(client) == Mode::Plain
             {
-                self.slots.set_end_reason(client, Why::Ordered);
+                self.slots.set_end_reason(client, EndReason::BackendDisabled);
             }
             self.abort(id);
         }

@@ -33,7 +33,7 @@ use crate::forwarded::ForwardTable;
 use crate::group::Group;
 use crate::pool::Pool;
 use crate::retired::Files;
-use crate::service::relay::{Mode, Side, Why};
+use crate::service::relay::{EndReason, Mode, Side};
 use crate::settings::Settings;
 use crate::sticky::Holder;
 use crate::tcp::tcb::TcbFlags;
@@ -235,8 +235,8 @@ impl RelayContext<'_> {
             end.backend = relay.pool().map(|pool| pool as u16).zip(relay.backend);
             end.waited_ms = replays.waited_ms(id).unwrap_or(relay.waited_ms);
             // A client that has given up in the queue is reset, although it was the one to close.
-            let has_left = relay.end_reason == Why::ClientClosed && relay.backend.is_none();
-            end.why = if has_left { relay.end_reason } else { relay.end_reason.or(end.why) };
+            let has_left = relay.end_reason == EndReason::ClientClosed && relay.backend.is_none();
+            end.reason = if has_left { relay.end_reason } else { relay.end_reason.or(end.reason) };
             (end.coverage, end.replay_cause) = (replays.coverage(id), replays.cause(id));
             end.protection = replays.standbys.protection(id);
         });

@@ -10,7 +10,7 @@ use crate::pool::{Attempt, Choice, Decision, RetryRules, Situation, Trigger, is_
 use crate::relay::clients::Routing;
 use crate::relay::replay::{self, standby};
 use crate::relay::{Applicant, ProxyStatus, RelayContext, ReplayCause};
-use crate::service::relay::{Phase, Relay, Side, Why};
+use crate::service::relay::{EndReason, Phase, Relay, Side};
 use crate::settings::{PoolSettings, ProxyHeader, ServiceKind, ServiceSettings, Settings};
 use crate::sticky::Holder;
 use crate::tcp::tcb::{Tcb, TcbFlags};
@@ -62,7 +62,7 @@ impl RelayContext<'_> {
         match decision {
             Decision::Queue => self.wait_for_capacity(client, pool, situation.rules.queue_us),
             Decision::Pause { duration_us } => self.pause(client, duration_us),
-            Decision::Fail => self.fail_to_open(client, pool, Why::NoBackend),
+            Decision::Fail => self.fail_to_open(client, pool, EndReason::NoBackend),
             Decision::Connect { backend, attempt, is_retry } => {
                 self.pools[pool].counts.opened += 1;
                 self.pools[pool].counts.retried += u64::from(is_retry);
@@ -109,7 +109,7 @@ impl RelayContext<'_> {
         }
         if has_given_up(tcb, relay, rules.queue_us) && !is_failing_over {
             self.leave_queue(client);
-            self.reject(client, Why::ClientClosed);
+            self.reject(client, EndReason::ClientClosed);
             return None;
         }
 
@@ -196,7 +196,7 @@ impl RelayContext<'_> {
         {
             return self.pause(client, duration_us);
         }
-        self.fail_to_open(client, pool, Why::NoPort);
+        self.fail_to_open(client, pool, EndReason::NoPort);
     }
 
     /// Selects the standby for a client of the backend `active`.
@@ -246,10 +246,10 @@ impl RelayContext<'_> {
     }
 
     /// Ends a client connection for which no backend or port is available.
-    fn fail_to_open(&mut self, client: u32, pool: usize, reason: Why) {
+    fn fail_to_open(&mut self, client: u32, pool: usize, reason: EndReason) {
         let counts = &mut self.pools[pool].counts;
         let count =
-            if reason == Why::NoPort { &mut counts.no_port } else { &mut counts.no_backend };
+            if reason == EndReason::NoPort { &mut counts.no_port } else { &mut counts.no_backend };
         *count += 1;
 
         if self.replays.is_failing_over(client) {
@@ -260,7 +260,7 @@ impl RelayContext<'_> {
     }
 
     /// Resets a client that cannot be given a backend.
-    pub(super) fn reject(&mut self, client: u32, reason: Why) {
+    pub(super) fn reject(&mut self, client: u32, reason: EndReason) {
         self.slots.set_end_reason(client, reason);
         self.abort_leg(client);
     }
@@ -285,7 +285,7 @@ impl RelayContext<'_> {
         let service = index.map(|index| &config.services[index]);
         let Some(ServiceSettings { kind: ServiceKind::Relay { pool }, clients, .. }) = service
         else {
-            self.reject_unrouted(client, Why::NoRoute);
+            self.reject_unrouted(client, EndReason::NoRoute);
             return None;
         };
 
@@ -319,7 +319,7 @@ impl RelayContext<'_> {
                     tcb.deadlines.service = until;
                 }
             }
-            Routing::NoRoute => self.reject_unrouted(client, Why::NoRoute),
+            Routing::NoRoute => self.reject_unrouted(client, EndReason::NoRoute),
         }
         None
     }
@@ -336,7 +336,7 @@ impl RelayContext<'_> {
         let is_new = self.clients.proxied(id).is_none();
         let status = self.clients.read_proxy_header(self.slots, context!(self), id, service);
         if status == ProxyStatus::Invalid {
-            self.reject_unrouted(id, Why::ProxyRefused);
+            self.reject_unrouted(id, EndReason::ProxyRefused);
         } else if is_new && !self.admit_proxied(id) {
             return ProxyStatus::OverLimit;
         }
@@ -344,12 +344,12 @@ impl RelayContext<'_> {
     }
 
     /// Resets a client because of its server name or PROXY header. This is counted against the service's default pool.
-    pub(super) fn reject_unrouted(&mut self, client: u32, reason: Why) {
+    pub(super) fn reject_unrouted(&mut self, client: u32, reason: EndReason) {
         let service = self.slots.tcb(client).map(|tcb| usize::from(tcb.service));
         if let Some(&ServiceKind::Relay { pool }) = service.map(|it| &self.config.services[it].kind)
         {
             let counts = &mut self.pools[usize::from(pool)].counts;
-            *if reason == Why::NoRoute {
+            *if reason == EndReason::NoRoute {
                 &mut counts.no_route
             } else {
                 &mut counts.proxy_refused
@@ -368,7 +368,7 @@ impl RelayContext<'_> {
         counts.queued += 1;
         if queue_us == 0 {
             counts.queue_timeouts += 1;
-            return self.reject(client, Why::QueueTimeout);
+            return self.reject(client, EndReason::QueueTimeout);
         }
         if let Some((tcb, relay)) = self.slots.leg(client) {
             (relay.phase, tcb.deadlines.service) = (Phase::Queued, until);

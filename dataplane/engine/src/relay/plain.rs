@@ -13,7 +13,7 @@
 use super::opening::age_ms;
 use crate::connections::{End, NONE, Slots, end};
 use crate::relay::RelayContext;
-use crate::service::relay::{Phase, Side, Why};
+use crate::service::relay::{EndReason, Phase, Side};
 use crate::sticky::Holder;
 use crate::tcp::tcb::{Tcb, TcbFlags};
 use crate::tcp::{State, context, sizing};
@@ -126,8 +126,11 @@ impl RelayContext<'_> {
             }
         }
         if sends_fin {
-            let (client, reason) =
-                if from_client { (from, Why::ClientClosed) } else { (to, Why::ServerClosed) };
+            let (client, reason) = if from_client {
+                (from, EndReason::ClientClosed)
+            } else {
+                (to, EndReason::BackendClosed)
+            };
             self.slots.set_end_reason(client, reason);
         }
         self.enqueue(to);
@@ -157,9 +160,9 @@ impl RelayContext<'_> {
 
         if backend_failed {
             let reason = match end {
-                Some(End::TimedOut) => Why::ServerSilent,
-                Some(End::Aborted) => Why::Limit,
-                _ => Why::ServerReset,
+                Some(End::TimedOut) => EndReason::BackendSilent,
+                Some(End::Aborted) => EndReason::Limit,
+                _ => EndReason::BackendReset,
             };
             self.slots.set_end_reason(other, reason);
         }

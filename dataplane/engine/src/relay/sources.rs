@@ -3,7 +3,7 @@
 
 use crate::addr::Addr;
 use crate::relay::RelayContext;
-use crate::service::relay::Why;
+use crate::service::relay::EndReason;
 use crate::tcp::tcb::TcbFlags;
 
 impl RelayContext<'_> {
@@ -41,7 +41,7 @@ impl RelayContext<'_> {
         self.usage.count_refusal(self.files.current_version(tcb.service), refusal);
         // The header is kept for the connection log, so the client counts until its slot is freed.
         self.count_source(Some(client), true);
-        self.reject(id, Why::Limit);
+        self.reject(id, EndReason::Limit);
         false
     }
 

@@ -60,7 +60,7 @@ pub struct ConnectionInfo {
     /// Largest segment payload received so far.
     pub recv_mss: u16,
     /// The options negotiated in the handshake.
-    pub agreed: Agreed,
+    pub agreed: NegotiatedOptions,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -88,7 +88,7 @@ pub enum Repair {
 
 /// The TCP options negotiated in the handshake.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Agreed {
+pub struct NegotiatedOptions {
     /// Selective acknowledgments (RFC 2018).
     pub sack: bool,
     /// Timestamps (RFC 7323 3).
@@ -99,7 +99,7 @@ pub struct Agreed {
 
 /// The state and sequence numbers of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Standing {
+pub struct SequenceState {
     pub state: State,
     /// The next new sequence number to send (SND.NXT).
     pub snd_nxt: SeqNumber,
@@ -168,7 +168,7 @@ impl ConnectionInfo {
             probes: tcb.unanswered,
             min_rtt_us: tcb.rtt.min_us(),
             recv_mss: tcb.rcv_mss,
-            agreed: Agreed {
+            agreed: NegotiatedOptions {
                 sack: tcb.has(TcbFlags::SACK),
                 timestamps: tcb.has(TcbFlags::TIMESTAMPS),
                 scales: tcb.has(TcbFlags::SCALED).then_some((tcb.snd_scale, tcb.rcv_scale)),

@@ -4,7 +4,7 @@
 //! The segments on the wire are the same as if each had been sent separately. Windows, quota and scoreboard count wire
 //! segments, so SACK and retransmission never deal with a GSO segment. Nothing in this module depends on a node's NIC.
 
-use crate::egress::{Egress, MAX_LONG_BYTES};
+use crate::egress::{Egress, MAX_GSO_BYTES};
 use crate::tcp::scoreboard::Controls;
 use crate::tcp::tcb::{Tcb, TcbFlags};
 use crate::tcp::{Context, output, transmit};
@@ -53,7 +53,7 @@ fn sendable(tcb: &Tcb, cx: &Context<'_>, quota: u32) -> u16 {
     let segments = quota.min(cx.shared.sent.available(false));
     let windows = output::usable_window(tcb).min(cwnd.saturating_sub(tcb.pipe()));
     // A peer that is not reading delays its ACKs, which inflates the smoothed RTT although the path is unchanged.
-    let is_window_limited = tcb.snd_wnd <= MAX_LONG_BYTES.into();
+    let is_window_limited = tcb.snd_wnd <= MAX_GSO_BYTES.into();
     let rtt_us = if is_window_limited { tcb.rtt.min_us() } else { tcb.rtt.srtt_us() };
     let burst_bytes = u64::from(cwnd) * MAX_BURST_US / u64::from(rtt_us.max(1));
 
@@ -62,7 +62,7 @@ fn sendable(tcb: &Tcb, cx: &Context<'_>, quota: u32) -> u16 {
     let max_len = (u64::from(segments) * mss)
         .min(windows.into())
         .min(burst_bytes.max(min_segments * mss))
-        .min(MAX_LONG_BYTES.into());
+        .min(MAX_GSO_BYTES.into());
 
     // Send the last segment in the queue separately if it carries a FIN or SACK blocks, or if Nagle may delay it.
     let split_last = tcb.fin_due() || !tcb.assembler.is_empty() || cx.service(tcb).nagle;

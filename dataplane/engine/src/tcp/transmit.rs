@@ -3,7 +3,7 @@
 use arrayvec::ArrayVec;
 
 use crate::buffer::{Lease, MAX_PARTS, Part, resolve_up_to};
-use crate::egress::{Egress, MAX_LONG_PARTS, Outgoing, Place};
+use crate::egress::{ConnectionKey, Egress, MAX_GSO_PARTS, Outgoing};
 use crate::seq::SeqNumber;
 use crate::settings::{CommitRule, Settings};
 use crate::tcp::rack::timestamp;
@@ -45,7 +45,7 @@ pub(crate) fn gso_segment<E: Egress>(
     flags: Flags,
     len: u16,
 ) -> u16 {
-    emit::<E, MAX_LONG_PARTS>(tcb, cx, egress, tcb.snd_nxt, flags, tcb.queue_sent().into(), len)
+    emit::<E, MAX_GSO_PARTS>(tcb, cx, egress, tcb.snd_nxt, flags, tcb.queue_sent().into(), len)
 }
 
 /// Chooses the header fields of a segment and sends it. Returns the number of payload bytes sent.
@@ -131,7 +131,7 @@ fn emit_with_payload<E: Egress, const PARTS: usize>(
     };
 
     // A lease lets the egress read the payload after the step, instead of copying it now.
-    let is_gso = PARTS == MAX_LONG_PARTS && len > tcb.mss;
+    let is_gso = PARTS == MAX_GSO_PARTS && len > tcb.mss;
     let mut lease = None;
     let slices: ArrayVec<&[u8], PARTS>;
     let payload: &[&[u8]] = if is_gso
@@ -184,15 +184,15 @@ fn encode_header<'b>(
 fn emit_gso<E: Egress>(egress: &mut E, outgoing: &Outgoing<'_>, mss: u16, lease: Option<Lease>) {
     match lease {
         Some(lease) => egress.emit_leased(outgoing, mss, lease),
-        None => egress.emit_long(outgoing, mss),
+        None => egress.emit_gso(outgoing, mss),
     }
 }
 
 /// Returns the connection's identity for the egress if its service uses the early commit rule.
 #[inline(always)]
-pub(crate) fn early_commit_id(tcb: &Tcb, cx: &Context<'_>) -> Option<Place> {
+pub(crate) fn early_commit_id(tcb: &Tcb, cx: &Context<'_>) -> Option<ConnectionKey> {
     let opened_us = tcb.opened_at.as_micros() as u32;
-    let id = Place { slot: cx.shared.sending_slot, opened_us, window_shift: tcb.rcv_scale };
+    let id = ConnectionKey { slot: cx.shared.sending_slot, opened_us, window_shift: tcb.rcv_scale };
     (cx.service(tcb).commit == CommitRule::Early).then_some(id)
 }
 

@@ -4,7 +4,7 @@
 use crate::connections::{Scheduler, Slot, Slots, Usage};
 use crate::retired::Files;
 use crate::service::ByteStream;
-use crate::service::relay::Why;
+use crate::service::relay::EndReason;
 use crate::settings::{Settings, TlsSettings};
 use crate::tcp::stream::{Event, Stream, dispatch};
 use crate::tcp::tcb::TcbFlags;
@@ -269,7 +269,7 @@ impl Handshakes<'_> {
             if blocks > 0 && held > allowance / 4 {
                 held -= blocks;
                 self.shared.tls.record_failure(id, TlsFailure::Memory);
-                self.slots.set_end_reason(id, Why::Limit);
+                self.slots.set_end_reason(id, EndReason::Limit);
                 self.abort(id);
             }
         }

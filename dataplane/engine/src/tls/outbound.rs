@@ -17,12 +17,12 @@ use super::record::{self, Input, MAX_PLAINTEXT_LEN, MAX_RECORD_LEN};
 use super::{Cipher, TrafficKeys, Version};
 use crate::buffer::{Buffers, MAX_PARTS, NONE, Part, SendQueue, Slab, pattern};
 use crate::digest::Digest;
-use crate::egress::MAX_LONG_BYTES;
+use crate::egress::MAX_GSO_BYTES;
 use crate::snapshot::{Reader, Snapshot, SnapshotError, Writer};
 use crate::work;
 
 /// The size of the buffer for the records that one GSO segment overlaps.
-pub(super) const SCRATCH_BYTES: usize = MAX_LONG_BYTES as usize + 2 * MAX_RECORD_LEN;
+pub(super) const SCRATCH_BYTES: usize = MAX_GSO_BYTES as usize + 2 * MAX_RECORD_LEN;
 /// The minimum length of a record's plaintext if more is queued. It limits the overhead with a tiny window.
 const MIN_PLAINTEXT_LEN: u64 = 256;
 /// The number of bytes to send with one key. It is below the limit of 2^24.5 full records for AES-GCM (RFC 8446 5.5),

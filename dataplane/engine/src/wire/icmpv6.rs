@@ -10,9 +10,9 @@ pub const ECHO_REPLY: u8 = 129;
 /// Type of a multicast listener query (RFC 3810 section 5.1).
 pub const MULTICAST_LISTENER_QUERY: u8 = 130;
 /// Type of a neighbor solicitation (RFC 4861 section 4.3).
-pub const NEIGHBOUR_SOLICITATION: u8 = 135;
+pub const NEIGHBOR_SOLICITATION: u8 = 135;
 /// Type of a neighbor advertisement (RFC 4861 section 4.4).
-pub const NEIGHBOUR_ADVERTISEMENT: u8 = 136;
+pub const NEIGHBOR_ADVERTISEMENT: u8 = 136;
 /// Type of a multicast listener report, version 2 (RFC 3810 section 5.2).
 pub const MULTICAST_LISTENER_REPORT: u8 = 143;
 

@@ -53,8 +53,8 @@ impl Message {
     pub fn parse(ip: &ipv6::Packet<'_>, checks: Checksums) -> Result<Message, Malformed> {
         let (kind, code, bytes) = icmpv6::message(ip, checks)?;
         let (is_solicitation, option) = match (kind, code) {
-            (icmpv6::NEIGHBOUR_SOLICITATION, 0) => (true, SOURCE_LINK_LAYER_ADDRESS),
-            (icmpv6::NEIGHBOUR_ADVERTISEMENT, 0) => (false, TARGET_LINK_LAYER_ADDRESS),
+            (icmpv6::NEIGHBOR_SOLICITATION, 0) => (true, SOURCE_LINK_LAYER_ADDRESS),
+            (icmpv6::NEIGHBOR_ADVERTISEMENT, 0) => (false, TARGET_LINK_LAYER_ADDRESS),
             _ => return Err(Malformed::Protocol),
         };
         if ip.header.hop_limit != HOP_LIMIT {
@@ -109,7 +109,7 @@ impl Solicitation {
     pub fn to_bytes(&self, destination: Ipv6Addr) -> [u8; PACKET_LEN] {
         let mac = self.source_mac.unwrap_or_default();
         let option = (SOURCE_LINK_LAYER_ADDRESS, mac);
-        let kind = icmpv6::NEIGHBOUR_SOLICITATION;
+        let kind = icmpv6::NEIGHBOR_SOLICITATION;
         packet((self.source, destination), kind, 0, self.target, option)
     }
 }
@@ -120,7 +120,7 @@ impl Advertisement {
         let solicited = if self.solicited { SOLICITED } else { 0 };
         let replaces = if self.replaces { OVERRIDE } else { 0 };
         let option = (TARGET_LINK_LAYER_ADDRESS, self.target_mac.unwrap_or_default());
-        let kind = icmpv6::NEIGHBOUR_ADVERTISEMENT;
+        let kind = icmpv6::NEIGHBOR_ADVERTISEMENT;
         packet((self.target, destination), kind, solicited | replaces, self.target, option)
     }
 }

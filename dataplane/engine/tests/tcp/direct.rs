@@ -96,7 +96,7 @@ fn valid_cookie_in_flood_is_relayed_from_another_source() {
     config.pools[0].sources = vec![v4(101)];
     let mut harness = Harness::of_shard(0, config);
     let (verdict, cookie) = harness.screen(&mut harness.guard(), &syn(v4, 4000));
-    assert!(matches!(verdict, Verdict::Answer(_)), "{verdict:?}");
+    assert!(matches!(verdict, Verdict::Reply(_)), "{verdict:?}");
     let sent = harness.step(&ack_for(&cookie));
     let to_backend = sent
         .iter()

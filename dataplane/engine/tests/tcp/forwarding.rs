@@ -3,7 +3,7 @@
 use std::net::Ipv6Addr;
 
 use engine::addr::{Addr, Endpoint, Flow};
-use engine::guard::{Guard, MAX_ANSWER_LEN, Verdict};
+use engine::guard::{Guard, MAX_REPLY_LEN, Verdict};
 use engine::hash::{flow_hash, shard_of};
 use engine::seq::SeqNumber;
 use engine::settings::{
@@ -116,11 +116,11 @@ impl Harness {
 
     /// Returns the guard's verdict on a client segment, and the guard's response, if any.
     pub fn screen(&mut self, guard: &mut Guard, packet: &[u8]) -> (Verdict, Vec<u8>) {
-        let mut response = [0; MAX_ANSWER_LEN];
+        let mut response = [0; MAX_REPLY_LEN];
         let now = self.now();
         let verdict = guard.screen(&self.shard, now, &parse(packet), &mut response);
         guard.stepped();
-        let len = if let Verdict::Answer(len) = verdict { len } else { 0 };
+        let len = if let Verdict::Reply(len) = verdict { len } else { 0 };
         (verdict, response[..len].to_vec())
     }
 
@@ -352,7 +352,7 @@ fn client_with_valid_cookie_is_relayed_during_flood() {
         assert_eq!(harness.syn(number).expect("the SYN must be forwarded").1, Flags::SYN);
     }
     let (verdict, cookie) = harness.screen(&mut guard, &syn(3));
-    assert!(matches!(verdict, Verdict::Answer(_)), "{verdict:?}");
+    assert!(matches!(verdict, Verdict::Reply(_)), "{verdict:?}");
     // Clients that already have an entry are not affected.
     assert_eq!(harness.screen(&mut guard, &syn(1)).0, Verdict::Log);
     let cookie_ack = ack_for(&cookie);

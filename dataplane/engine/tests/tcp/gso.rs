@@ -20,9 +20,9 @@ impl Egress for Nic {
         self.wire.emit(packet);
     }
 
-    fn emit_long(&mut self, packet: &Outgoing<'_>, mss: u16) {
+    fn emit_gso(&mut self, packet: &Outgoing<'_>, mss: u16) {
         self.gso_lengths.push(packet.payload_len);
-        self.wire.emit_long(packet, mss);
+        self.wire.emit_gso(packet, mss);
     }
 }
 

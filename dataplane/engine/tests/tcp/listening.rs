@@ -4,7 +4,7 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 
 use engine::addr::Endpoint;
 use engine::egress::CountingEgress;
-use engine::guard::{Guard, MAX_ANSWER_LEN, Verdict};
+use engine::guard::{Guard, MAX_REPLY_LEN, Verdict};
 use engine::settings::{PoolSettings, ServiceKind, ServiceSettings, SettingsBuilder};
 use engine::time::Instant;
 use engine::wire::tcp::Options;
@@ -40,7 +40,7 @@ fn service_at(remote: Endpoint) -> Option<String> {
     };
     peer.remote = remote;
     let syn = peer.packet(SYN, 0, 0, &[], Options::default());
-    let (now, mut out) = (Instant::from_micros(peer.now_us), [0; MAX_ANSWER_LEN]);
+    let (now, mut out) = (Instant::from_micros(peer.now_us), [0; MAX_REPLY_LEN]);
     let mut guard = Guard::new(&config.build().unwrap(), 1);
     let verdict = guard.screen(&peer.shard, now, &parse(&syn), &mut out);
     let response = peer.deliver(&[syn]).remove(0);
@@ -99,7 +99,7 @@ fn logged_reasons(
     close(&mut peer, 1 + payload.len() as i64);
     peer.wait(20_000_000);
     let mut reasons = Vec::new();
-    assert_eq!(peer.shard.take_connection_ends(|ended| reasons.push(ended.why.name())), 0);
+    assert_eq!(peer.shard.take_connection_ends(|ended| reasons.push(ended.reason.name())), 0);
     reasons
 }
 

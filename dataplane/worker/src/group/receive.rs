@@ -3,7 +3,7 @@
 use arrayvec::ArrayVec;
 use contract::Path;
 use engine::addr::Addr;
-use engine::shard::{Place, Shard, prefetch_connections};
+use engine::shard::{Shard, TablePosition, prefetch_connections};
 use engine::wire::ethernet;
 use engine::wire::plain::Plain;
 
@@ -163,7 +163,7 @@ impl<N: Nic> Group<N> {
     /// Prefetches the connection state for a burst, so that the cache misses overlap.
     fn prefetch_connections(&self, frames: &[N::Frame]) {
         let shards = &self.replica.stepper.shards;
-        let mut lookups: ArrayVec<(&Shard, Place), BURST> = ArrayVec::new();
+        let mut lookups: ArrayVec<(&Shard, TablePosition), BURST> = ArrayVec::new();
         for frame in frames {
             let packet = frame.bytes().get(ethernet::HEADER_LEN..).unwrap_or_default();
             if let Some(segment) = Plain::read(packet)

@@ -77,7 +77,7 @@ fn of_other_ipv6(packet: &[u8]) -> Option<(Kind, [Addr; 2])> {
     let is_resolution = parsed.header.protocol == ipv6::PROTOCOL_ICMPV6
         && matches!(
             parsed.payload.first(),
-            Some(&(icmpv6::NEIGHBOUR_SOLICITATION | icmpv6::NEIGHBOUR_ADVERTISEMENT))
+            Some(&(icmpv6::NEIGHBOR_SOLICITATION | icmpv6::NEIGHBOR_ADVERTISEMENT))
         );
     if is_resolution {
         return Some((Kind::Resolution, of_ndp(&parsed)?));

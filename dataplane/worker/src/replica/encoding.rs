@@ -18,14 +18,14 @@
 //! | expired or cleared sticky clients | per client: pool u16, address 16 bytes |
 //! | end of downloads | retired service u16 |
 //! | forwarding changes | per change: connection u32, [`ForwardChange`] u8 |
-//! | forwarding reports | per report: connection u32, bytes in and out u64, client and backend ACK u32, [`Why`] u8 |
+//! | forwarding reports | per report: connection u32, bytes in and out u64, client and backend ACK u32, [`EndReason`] u8 |
 
 use arrayvec::ArrayVec;
 use engine::addr::{Addr, Endpoint, Flow};
 use engine::seq::SeqNumber;
 use engine::shard::{
-    Arrival, BackendChange, BackendUpdate, ForwardChange, ForwardReport, Input, NO_SLOT,
-    NewSettings, PoolUpdate, Staleness, Why,
+    Arrival, BackendChange, BackendUpdate, EndReason, ForwardChange, ForwardReport, Input, NO_SLOT,
+    NewSettings, PoolUpdate, Staleness,
 };
 use engine::time::Instant;
 use engine::tls::{HandshakeResult, Secret};
@@ -178,7 +178,7 @@ fn write(input: Input<'_>, mut sink: impl FnMut(&[u8])) -> RecordKind {
             RecordKind::Forwarded
         }
         Input::ForwardReports(reports) => {
-            for (id, ForwardReport { bytes_in, bytes_out, acked, why: reason }) in reports {
+            for (id, ForwardReport { bytes_in, bytes_out, acked, reason }) in reports {
                 put(&[&id.to_le_bytes(), &bytes_in.to_le_bytes(), &bytes_out.to_le_bytes()]);
                 put(&[&acked[0].0.to_le_bytes(), &acked[1].0.to_le_bytes(), &[*reason as u8]]);
             }
@@ -316,7 +316,8 @@ impl<'a> Body<'a> {
             bytes_in: self.u64()?,
             bytes_out: self.u64()?,
             acked: [SeqNumber(self.u32()?), SeqNumber(self.u32()?)],
-            why: Why::from_number(self.bytes::<1>()?[0]).ok_or(RefusedRecord::Malformed)?,
+            reason: EndReason::from_number(self.bytes::<1>()?[0])
+                .ok_or(RefusedRecord::Malformed)?,
         })
     }
 
@@ -415,9 +416,9 @@ mod tests {
             let changes = ids.map(|id| (id, ForwardChange::from_number((id % 10) as u8).unwrap()));
             assert_round_trip(Input::ForwardChanges(&changes), 23);
             let reports = ids.map(|id| {
-                let reason = Why::from_number((id % 15) as u8).unwrap();
+                let reason = EndReason::from_number((id % 15) as u8).unwrap();
                 let acked = [SeqNumber(!id), SeqNumber(id)];
-                (id, ForwardReport { bytes_in: bytes, bytes_out: !bytes, acked, why: reason })
+                (id, ForwardReport { bytes_in: bytes, bytes_out: !bytes, acked, reason })
             });
             assert_round_trip(Input::ForwardReports(&reports), 95);
             assert_round_trip(Input::EndDownloads(pool), 10);

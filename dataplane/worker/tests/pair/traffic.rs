@@ -120,7 +120,7 @@ fn closed_connection_is_logged_once_with_its_bytes() {
     let lasted_us = world.now_us - start_us;
     world.run_for(1_500_000);
     let end = only_ended(&world, 0);
-    assert_eq!((end.bytes_in, end.bytes_out, end.why.name()), (5, 0, "client_closed"));
+    assert_eq!((end.bytes_in, end.bytes_out, end.reason.name()), (5, 0, "client_closed"));
     assert_eq!((end.flow.remote, end.backend), (Endpoint::new(TEST_HOST, 4000), Some((0, 0))));
     assert!(
         (100_000..lasted_us).contains(&end.lasted_us),
@@ -139,7 +139,7 @@ fn end_reason_is_logged() {
         terminate(&mut world, next);
         let end = only_ended(&world, 0);
         assert_eq!(end.bytes_in, 5, "{end:?}");
-        end.why.name()
+        end.reason.name()
     };
     let reset = |world: &mut World, next| {
         exchange(world, 0, &segment_with_flags(Flags::RST | Flags::ACK, 7, next));

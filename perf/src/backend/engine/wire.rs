@@ -129,7 +129,7 @@ impl<N: Nic> Egress for Wire<N> {
         }
     }
 
-    fn emit_long(&mut self, packet: &Outgoing<'_>, mss: u16) {
+    fn emit_gso(&mut self, packet: &Outgoing<'_>, mss: u16) {
         let macs = self.macs();
         match gso_frame(&mut self.nic, packet, macs, mss) {
             Some(frame) => self.push(frame),

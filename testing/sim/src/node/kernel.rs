@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use engine::seq::SeqNumber;
-use engine::shard::{Shard, Why};
+use engine::shard::{EndReason, Shard};
 use engine::wire::ethernet::Mac;
 use worker::flow_cache::FlowCache;
 
@@ -73,7 +73,8 @@ impl Kernel {
                 let Some(connection) = shard.forwarded().get(id) else { continue };
                 let total = shard.forwarded().total(id);
                 // A terminated connection stays in its shard only to be reset.
-                let is_aborted = connection.is_closed() && total.why == Why::Ordered;
+                let is_aborted =
+                    connection.is_closed() && total.reason == EndReason::BackendDisabled;
                 connections += usize::from(!is_aborted);
 
                 // The last number may acknowledge a FIN, and zero means that it is unknown.

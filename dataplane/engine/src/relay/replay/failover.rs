@@ -18,7 +18,7 @@ use crate::relay::RelayContext;
 use crate::relay::opening::age_ms;
 use crate::relay::replay::transfer::forward_responses;
 use crate::relay::replay::{backend_leg, drop_journal, end_coverage, replay_limits};
-use crate::service::relay::{Phase, Relay, Side, Why};
+use crate::service::relay::{EndReason, Phase, Relay, Side};
 use crate::settings::Replay;
 use crate::tcp::tcb::TcbFlags;
 use crate::tcp::timers::NEVER;
@@ -62,7 +62,7 @@ pub(super) fn handle_backend_loss(cx: &mut RelayContext<'_>, client: u32, backen
     // An expected end needs no failover; see the table at the top of this file.
     if idle && client_done && !fin {
         drop_backend(cx, client, backend);
-        return end_client(cx, client, true, Why::ClientClosed);
+        return end_client(cx, client, true, EndReason::ClientClosed);
     }
     let ends_normally = !behind && (fin && journal.may_end_here() || is_canceled || idle_timeout);
     if ends_normally {
@@ -74,7 +74,7 @@ pub(super) fn handle_backend_loss(cx: &mut RelayContext<'_>, client: u32, backen
     if is_exhausted {
         // An ordinary relay cannot continue with a backend that is out of step with the client.
         if behind {
-            return give_up(cx, client, Why::ServerReset, ReplayCause::TooManyBackends);
+            return give_up(cx, client, EndReason::BackendReset, ReplayCause::TooManyBackends);
         }
         return end_coverage(cx, client, Coverage::Uncovered, ReplayCause::TooManyBackends);
     }
@@ -98,7 +98,7 @@ pub(super) fn handle_backend_loss(cx: &mut RelayContext<'_>, client: u32, backen
     };
     let round = round.filter(|round| has_next_backend(cx, client, backend, *round));
     if differs && round.is_none() {
-        return give_up(cx, client, Why::Diverged, ReplayCause::Body);
+        return give_up(cx, client, EndReason::Diverged, ReplayCause::Body);
     }
 
     drop_backend(cx, client, backend);
@@ -164,18 +164,18 @@ pub(super) fn detach_backend(cx: &mut RelayContext<'_>, leg: u32) {
 pub(in crate::relay) fn needs_backend(cx: &mut RelayContext<'_>, client: u32) -> bool {
     let Some(Covered { status, journal, .. }) = cx.replays.covered(client) else {
         // The journal is gone because the client connection can no longer send data.
-        end_client(cx, client, true, Why::Limit);
+        end_client(cx, client, true, EndReason::Limit);
         return false;
     };
     let Some((tcb, relay)) = cx.slots.leg(client) else { return false };
     if status.parked && journal.is_idle() && tcb.recv.is_empty() {
         if relay.timer_fired || tcb.has(TcbFlags::INPUT_ENDED) {
-            end_client(cx, client, true, Why::ServerClosed);
+            end_client(cx, client, true, EndReason::BackendClosed);
         }
         return false;
     }
     if relay.pool().is_none() {
-        give_up(cx, client, Why::NoBackend, ReplayCause::NoBackend);
+        give_up(cx, client, EndReason::NoBackend, ReplayCause::NoBackend);
         return false;
     }
     // The data of a lost backend is queued even beyond the send buffer limit. Wait for it to drain, or each further
@@ -197,12 +197,12 @@ pub(in crate::relay) fn needs_backend(cx: &mut RelayContext<'_>, client: u32) ->
 pub(in crate::relay) fn give_up(
     cx: &mut RelayContext<'_>,
     client: u32,
-    reason: Why,
+    reason: EndReason,
     cause: ReplayCause,
 ) {
     let difference = cx.replays.covered(client).and_then(|covered| covered.status.cause);
     let (coverage, reason) = if difference.is_some() {
-        (Coverage::Diverged, Why::Diverged)
+        (Coverage::Diverged, EndReason::Diverged)
     } else {
         (Coverage::Uncovered, reason)
     };
@@ -214,7 +214,7 @@ pub(in crate::relay) fn give_up(
 }
 
 /// Ends a client that has no backend, by sending a FIN or a RST after its queued data.
-pub(super) fn end_client(cx: &mut RelayContext<'_>, client: u32, fin: bool, reason: Why) {
+pub(super) fn end_client(cx: &mut RelayContext<'_>, client: u32, fin: bool, reason: EndReason) {
     cx.leave_queue(client);
     drop_journal(cx, client);
     cx.slots.set_end_reason(client, reason);
@@ -264,7 +264,7 @@ pub(super) fn check_backend(cx: &mut RelayContext<'_>, client: u32, backend: u32
     if status.probes >= if down { 1 } else { MAX_PROBES } {
         tcb.reset();
     } else if skipping_us >= max_pause_us / RATE_CHECK_DIVISOR && would_exceed {
-        give_up(cx, client, Why::ServerReset, ReplayCause::Pause);
+        give_up(cx, client, EndReason::BackendReset, ReplayCause::Pause);
     } else if silent_us >= PROBE_US {
         status.probes += 1;
         tcb.set(TcbFlags::PROBE);

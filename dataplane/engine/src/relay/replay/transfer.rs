@@ -10,7 +10,7 @@ use crate::relay::replay::failover::{
 };
 use crate::relay::replay::work::end_turn;
 use crate::relay::replay::{backend_leg, drop_journal, end_coverage, replay_limits, set_coverage};
-use crate::service::relay::Why;
+use crate::service::relay::EndReason;
 use crate::settings::Replay;
 use crate::settings::ReplaySettings;
 use crate::tcp::stream::blocks_for;
@@ -151,7 +151,7 @@ pub(super) fn forward_responses(
         // A backend that is in step with the client can continue as an ordinary relay.
         Stop::Failed(cause) if !behind => end_coverage(cx, client, Coverage::Uncovered, cause),
         Stop::Failed(_) | Stop::PartialFraming => {
-            give_up(cx, client, Why::Limit, ReplayCause::Memory)
+            give_up(cx, client, EndReason::Limit, ReplayCause::Memory)
         }
         Stop::Finished => drop_journal(cx, client),
         _ => {}

@@ -199,7 +199,7 @@ proptest! {
         prop_assert!(!fixture.shard.connections().look_up(&mut segments));
         let guard = Guard::new(&config(), 1);
         let verdict = guard.screen_known(&fixture.shard, fixture.now(), &segments[0], true);
-        prop_assert!(!matches!(verdict, Verdict::Answer(_)));
+        prop_assert!(!matches!(verdict, Verdict::Reply(_)));
         if verdict == Verdict::Log {
             return Ok(());
         }

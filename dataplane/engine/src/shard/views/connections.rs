@@ -3,7 +3,7 @@
 use crate::addr::{Endpoint, Flow};
 use crate::relay::{Coverage, Protection, ReplayCause};
 use crate::service::relay::Side;
-use crate::shard::{ConnectionId, ConnectionInfo, Shard, Standing};
+use crate::shard::{ConnectionId, ConnectionInfo, SequenceState, Shard};
 use crate::tcp::State;
 
 /// The connections that terminate in a shard.
@@ -31,10 +31,10 @@ impl ConnectionsView<'_> {
 
     /// Returns the state and sequence numbers of the connection on `flow`, if there is one.
     #[must_use]
-    pub fn state_of(self, flow: &Flow) -> Option<Standing> {
+    pub fn state_of(self, flow: &Flow) -> Option<SequenceState> {
         let id = self.shard.slots.find_flow(flow)?;
         let tcb = &self.shard.slots.get(id)?.tcb;
-        Some(Standing { state: tcb.state, snd_nxt: tcb.snd_nxt, rcv_nxt: tcb.rcv_nxt })
+        Some(SequenceState { state: tcb.state, snd_nxt: tcb.snd_nxt, rcv_nxt: tcb.rcv_nxt })
     }
 
     pub fn states(self) -> impl Iterator<Item = (Flow, State)> {

@@ -15,7 +15,7 @@ const LINE_BYTES: usize = 64;
 
 /// A position in a shard's flow table, used for prefetching.
 #[derive(Clone, Copy, Debug)]
-pub struct Place(u32);
+pub struct TablePosition(u32);
 
 impl ConnectionsView<'_> {
     /// Returns whether [`Input::Icmp`](crate::shard::Input::Icmp) would change the state, in which case the error must be logged.
@@ -70,18 +70,18 @@ impl ConnectionsView<'_> {
     /// Prefetches the flow table bucket of a segment's connection.
     #[inline(always)]
     #[must_use]
-    pub fn seek(self, segment: &Plain<'_>, prefetch: impl Fn(*const u8)) -> Place {
-        Place(self.shard.slots.table().prefetch_bucket(segment, prefetch))
+    pub fn seek(self, segment: &Plain<'_>, prefetch: impl Fn(*const u8)) -> TablePosition {
+        TablePosition(self.shard.slots.table().prefetch_bucket(segment, prefetch))
     }
 }
 
 /// Prefetches the connections at the given table positions, then their buffers.
 #[inline]
 pub fn prefetch_connections<'s>(
-    positions: impl Iterator<Item = (&'s Shard, Place)> + Clone,
+    positions: impl Iterator<Item = (&'s Shard, TablePosition)> + Clone,
     prefetch: impl Fn(*const u8),
 ) {
-    let slot_at = |(shard, position): (&'s Shard, Place)| {
+    let slot_at = |(shard, position): (&'s Shard, TablePosition)| {
         let id = shard.slots.table().likely_id(position.0)?;
         Some((shard, shard.slots.all().get(id as usize)?))
     };

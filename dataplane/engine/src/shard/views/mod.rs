@@ -10,7 +10,7 @@ mod tls;
 pub use connections::ConnectionsView;
 pub use forwarded::{ForwardedInfo, ForwardedView};
 pub use forwarded_ref::ForwardedRef;
-pub use lookup::{Place, prefetch_connections};
+pub use lookup::{TablePosition, prefetch_connections};
 pub use pools::PoolsView;
 pub use tls::TlsView;
 

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use engine::addr::{Addr, Endpoint};
-use engine::guard::{Guard, MAX_ANSWER_LEN, Verdict};
+use engine::guard::{Guard, MAX_REPLY_LEN, Verdict};
 use engine::hash::{flow_hash, shard_of};
 use engine::ledger::Ledger;
 use engine::service::ByteStream;
@@ -242,7 +242,7 @@ impl Rig {
             let (primary, guard) = (&self.shards[index][0], &mut self.guards[index]);
             guard.stepped();
             if !(self.is_guarded && primary.connections().look_up(&mut segments))
-                || guard.screen(primary, self.now, &segments[0], &mut [0; MAX_ANSWER_LEN])
+                || guard.screen(primary, self.now, &segments[0], &mut [0; MAX_REPLY_LEN])
                     == Verdict::Log
             {
                 self.input(index, |shard, now, out| shard.step(now, &segments, out));

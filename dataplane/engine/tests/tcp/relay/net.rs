@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 
 use engine::addr::{Addr, Endpoint};
 use engine::egress::CountingEgress;
-use engine::guard::{Guard, MAX_ANSWER_LEN, Verdict};
+use engine::guard::{Guard, MAX_REPLY_LEN, Verdict};
 use engine::pool::PoolCounts;
 use engine::service::ByteStream;
 use engine::settings::{Keepalive, PoolSettings, ServiceKind, ServiceSettings, SettingsBuilder};
@@ -328,10 +328,10 @@ impl Net {
             if !self.relay.connections().look_up(&mut segments) {
                 return true;
             }
-            let mut out = [0; MAX_ANSWER_LEN];
+            let mut out = [0; MAX_REPLY_LEN];
             match guard.screen(&self.relay, now, &segments[0], &mut out) {
                 Verdict::Log => true,
-                Verdict::Answer(len) => {
+                Verdict::Reply(len) => {
                     responses.packets.push(out[..len].to_vec());
                     false
                 }

@@ -217,7 +217,7 @@ fn each_connection_end_is_logged_with_reason() {
     net.run(1_000_000);
     let mut ends = Vec::new();
     assert_eq!(net.relay.take_connection_ends(|ended| ends.push(ended)), 0);
-    let reasons: Vec<_> = ends.iter().map(|ended| ended.why.name()).collect();
+    let reasons: Vec<_> = ends.iter().map(|ended| ended.reason.name()).collect();
     let expected = ["client_closed", "server_closed", "server_reset", "client_reset", "no_backend"];
     assert_eq!(reasons, expected);
     assert_eq!((ends[0].bytes_in, ends[0].bytes_out), (100_008, 50_000));

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use engine::addr::Endpoint;
 use engine::egress::{Egress, Outgoing};
-use engine::guard::{Guard, MAX_ANSWER_LEN, Verdict};
+use engine::guard::{Guard, MAX_REPLY_LEN, Verdict};
 use engine::service::ByteStream;
 use engine::service::external::Events;
 use engine::shard::{Client, ConnectError, ConnectionId, ConnectionInfo, End, Ready, Shard};
@@ -283,11 +283,11 @@ impl World {
         let mut out = Recorder::default();
         let _unmatched = self.shard.connections().look_up(segments);
         segments.retain(|segment| {
-            let mut response = [0; MAX_ANSWER_LEN];
+            let mut response = [0; MAX_REPLY_LEN];
             let len = match segment.is_unmatched() {
                 true => match guard.screen(&self.shard, now, segment, &mut response) {
                     Verdict::Log => return true,
-                    Verdict::Answer(len) => len,
+                    Verdict::Reply(len) => len,
                     Verdict::Reset => reset_for(segment, &mut response),
                     Verdict::Drop => 0,
                 },

@@ -1,7 +1,7 @@
 //! Tests of the ways in which a client can end its session. Its data must reach the backend in each case.
 
 use engine::settings::TlsSettings;
-use engine::shard::{End, Why};
+use engine::shard::{End, EndReason};
 
 use super::relay;
 use super::rig::{FINISHED, HELLO, Rig};
@@ -121,7 +121,8 @@ fn rst_is_logged_as_a_close_only_after_a_close_notify() {
         rig.run_ms(10);
         let is_reset = std::cell::Cell::new(None);
         rig.net.input(|shard, _, _| {
-            _ = shard.take_connection_ends(|it| is_reset.set(Some(it.why == Why::ClientReset)))
+            _ = shard
+                .take_connection_ends(|it| is_reset.set(Some(it.reason == EndReason::ClientReset)))
         });
         assert_eq!(is_reset.get(), Some(!notifies));
     }

@@ -1,6 +1,6 @@
 //! Which handshakes give way at `tls_max_handshakes`.
 
-use engine::guard::{Guard, MAX_ANSWER_LEN, Verdict};
+use engine::guard::{Guard, MAX_REPLY_LEN, Verdict};
 use engine::settings::TlsSettings;
 use engine::wire::tcp::{Flags, Options};
 
@@ -113,9 +113,8 @@ fn full_queue_sends_no_syn_cookies() {
 
     let mut guard = Guard::new(&settings, 64);
     let mut sends_cookie = |rig: &Rig| {
-        let verdict =
-            guard.screen(rig.shard(), rig.net.now, &parse(&syn), &mut [0; MAX_ANSWER_LEN]);
-        matches!(verdict, Verdict::Answer(_))
+        let verdict = guard.screen(rig.shard(), rig.net.now, &parse(&syn), &mut [0; MAX_REPLY_LEN]);
+        matches!(verdict, Verdict::Reply(_))
     };
     connect(&mut rig, 1, HELLO);
     assert!(sends_cookie(&rig));

@@ -4,7 +4,7 @@ use arrayvec::ArrayVec;
 use contract::{BatchNumber, Mismatch};
 use engine::addr::Addr;
 use engine::egress::CountingEgress;
-use engine::shard::{Arrival, Input, InputError, Place, Shard, prefetch_connections};
+use engine::shard::{Arrival, Input, InputError, Shard, TablePosition, prefetch_connections};
 use engine::wire;
 use engine::wire::plain::Plain;
 use replication::{ReceivedLog, Record, RecordKind, Tail};
@@ -151,7 +151,7 @@ fn apply_input<F: Frame>(
 fn prefetch<F: Frame>(shard: &Shard, packets: &[Arrival<'_>]) {
     if shard.connections().is_large() {
         let segments = packets.iter().filter_map(|arrival| Plain::read(arrival.packet));
-        let locations: ArrayVec<Place, MAX_SEGMENTS> =
+        let locations: ArrayVec<TablePosition, MAX_SEGMENTS> =
             segments.map(|segment| shard.connections().seek(&segment, F::prefetch)).collect();
         prefetch_connections(locations.iter().map(|location| (shard, *location)), F::prefetch);
     }

@@ -206,14 +206,14 @@ impl Entry {
 #[cfg(test)]
 mod tests {
     use engine::addr::{Addr, Endpoint, Flow};
-    use engine::egress::Place;
+    use engine::egress::ConnectionKey;
     use engine::settings::{ServiceKind, ServiceSettings};
     use engine::wire::segment::{MAX_HEADER_LEN, SegmentHeader};
     use engine::wire::tcp::{Options, Timestamps};
 
     use super::*;
 
-    const CONNECTION: Place = Place { slot: 3, opened_us: 77, window_shift: 3 };
+    const CONNECTION: ConnectionKey = ConnectionKey { slot: 3, opened_us: 77, window_shift: 3 };
 
     fn last_sent(commit: CommitRule) -> LastSent {
         let service =
@@ -227,7 +227,7 @@ mod tests {
     struct Packet {
         header: Vec<u8>,
         len: u16,
-        connection: Place,
+        connection: ConnectionKey,
     }
 
     fn packet(seq: u32, len: u16, ack: u32, flags: Flags) -> Packet {

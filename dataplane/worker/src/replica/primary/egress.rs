@@ -109,7 +109,7 @@ impl<N: Nic> Egress for FrameEgress<'_, N> {
         self.enqueue(frame, packet.remote, packet.quorum);
     }
 
-    fn emit_long(&mut self, packet: &Outgoing<'_>, mss: u16) {
+    fn emit_gso(&mut self, packet: &Outgoing<'_>, mss: u16) {
         let macs = (self.source, Mac::default());
         // Under the early rule, the send decision is made for each individual segment.
         let frame = if packet.early_commit.is_none() {
@@ -134,7 +134,7 @@ impl<N: Nic> Egress for FrameEgress<'_, N> {
     fn emit_leased(&mut self, packet: &Outgoing<'_>, mss: u16, lease: Lease) {
         let macs = (self.source, Mac::default());
         let Some(frame) = gso_headers(&mut self.lan.nic, packet, macs, mss) else {
-            return self.emit_long(packet, mss);
+            return self.emit_gso(packet, mss);
         };
         self.counters.packets += u64::from(packet.payload_len.div_ceil(mss));
         self.counters.long_segments += 1;

@@ -1,7 +1,7 @@
 //! Sends the packets that have waited in the gate.
 
 use arrayvec::ArrayVec;
-use engine::egress::MAX_LONG_PARTS;
+use engine::egress::MAX_GSO_PARTS;
 use replication::GateQueue;
 
 use crate::io::{Io, Ports};
@@ -38,7 +38,7 @@ impl<N: Nic> Stepper<N> {
                     };
                 };
                 let mut leases = slots[usize::from(index)].shard.leases();
-                let payload: ArrayVec<_, MAX_LONG_PARTS> = leases.payload(lease).collect();
+                let payload: ArrayVec<_, MAX_GSO_PARTS> = leases.payload(lease).collect();
                 lan.send_gathered(now_us, (held.frame, &payload), held.remote, rings, counters);
                 drop(payload);
                 leases.end_through(lease);

@@ -7,7 +7,7 @@
 //! notified of that end or caused it.
 
 use contract::hop_tags;
-use engine::guard::{Guard, MAX_ANSWER_LEN, Verdict};
+use engine::guard::{Guard, MAX_REPLY_LEN, Verdict};
 use engine::shard::{NO_SLOT, Shard};
 use engine::time::Instant;
 use engine::wire::ethernet::Mac;
@@ -24,7 +24,7 @@ use crate::replica::encoding::MAX_SEGMENTS;
 use crate::replica::forwarder::send_generated;
 use crate::replica::shards::Waiting;
 
-const _: () = assert!(MAX_SEGMENTS <= u64::BITS as usize && segment::RESET_LEN <= MAX_ANSWER_LEN);
+const _: () = assert!(MAX_SEGMENTS <= u64::BITS as usize && segment::RESET_LEN <= MAX_REPLY_LEN);
 
 /// Filters a shard's queued segments, and responds to those without a connection.
 pub(crate) struct Screen<'a, N: Nic> {
@@ -55,7 +55,7 @@ impl<N: Nic> Screen<'_, N> {
             let Some(mut segment) = parse(frame) else { continue };
             let unmatched = shard.connections().look_up(std::slice::from_mut(&mut segment));
 
-            let mut response = [0; MAX_ANSWER_LEN];
+            let mut response = [0; MAX_REPLY_LEN];
             let is_foreign =
                 unmatched && !self.io.ports.lan.local.vips.contains(&segment.flow.local.addr);
             let verdict = if is_foreign && self.lost.contains(&segment.flow) {
@@ -82,7 +82,7 @@ impl<N: Nic> Screen<'_, N> {
                     0
                 }
                 Verdict::Log | Verdict::Drop => 0,
-                Verdict::Answer(len) => len,
+                Verdict::Reply(len) => len,
                 Verdict::Reset => self.reset(&segment, &mut response),
             };
             if !matches!(verdict, Verdict::Log) {

@@ -39,7 +39,7 @@ pub fn fail_over(rig: &mut Rig, is_planned: bool) {
 }
 
 fn end_reasons(rig: &Rig) -> Vec<&'static str> {
-    rig.ended_connections().iter().map(|end| end.why.name()).collect()
+    rig.ended_connections().iter().map(|end| end.reason.name()).collect()
 }
 
 #[test]
@@ -136,7 +136,8 @@ fn backend_failure_has_the_same_outcome_as_when_relayed() {
                     .event_log
                     .iter()
                     .filter(|event| matches!(event, Event::NoBackend { .. }));
-                let reasons: Vec<_> = rig.ended_connections().iter().map(|end| end.why).collect();
+                let reasons: Vec<_> =
+                    rig.ended_connections().iter().map(|end| end.reason).collect();
                 let is_reset = matches!(rig.client.end, Some(End::Reset | End::Refused));
                 (is_served, is_reset, no_backend, has_failed, events.count(), reasons)
             });

@@ -27,7 +27,7 @@ use crate::relay::replay::standby::transfer::with_sink;
 use crate::relay::replay::standby::{mirror_options, set_protection, wake};
 use crate::relay::replay::transfer::is_closed;
 use crate::relay::replay::transition;
-use crate::service::relay::Why;
+use crate::service::relay::EndReason;
 use crate::settings::StandbySettings;
 use crate::tcp::tcb::TcbFlags;
 
@@ -46,7 +46,7 @@ enum Verdict {
     /// The relay continues or ends like an ordinary relay to this backend.
     Keep(Role),
     /// The standby cannot continue after the loss of the active backend.
-    Reset(Why),
+    Reset(EndReason),
 }
 
 impl Role {
@@ -100,10 +100,10 @@ impl Mirror {
             self.drop_role(cx, client, Role::Standby, cause);
             return self.keep_only(cx, client, Role::Active);
         }
-        self.reset(cx, client, Why::Diverged);
+        self.reset(cx, client, EndReason::Diverged);
     }
 
-    fn reset(mut self, cx: &mut RelayContext<'_>, client: u32, reason: Why) {
+    fn reset(mut self, cx: &mut RelayContext<'_>, client: u32, reason: EndReason) {
         for role in Role::BOTH {
             self.abort_role(cx, client, role);
         }
@@ -121,12 +121,12 @@ impl Mirror {
         let is_stale = |role: &Role| is_stale(cx, pool, self.leg(*role).backend);
         if self.promoted {
             return match is_stale(&Role::Standby) {
-                true => Err(Verdict::Reset(Why::Ordered)),
+                true => Err(Verdict::Reset(EndReason::BackendDisabled)),
                 false => self.catch_up(cx, client),
             };
         }
         if Role::BOTH.iter().all(is_stale) {
-            return Err(Verdict::Reset(Why::Ordered));
+            return Err(Verdict::Reset(EndReason::BackendDisabled));
         }
         if let Some(role) = Role::BOTH.into_iter().find(is_stale) {
             return Err(Verdict::Drop(role, ReplayCause::Stale));
@@ -236,7 +236,7 @@ impl Mirror {
         }
         // The legs stay attached, because the client may send more data.
         self.flush_output(cx, client, if active.fin { Role::Active } else { Role::Standby });
-        cx.slots.set_end_reason(client, Why::ServerClosed);
+        cx.slots.set_end_reason(client, EndReason::BackendClosed);
         send_fin(cx, client);
         Ok(())
     }
@@ -326,7 +326,7 @@ impl Mirror {
                 comparison.realign(sink)
             });
             let reset = |cause| match cause {
-                ReplayCause::Memory => Verdict::Reset(Why::Limit),
+                ReplayCause::Memory => Verdict::Reset(EndReason::Limit),
                 _ => Verdict::Differ(cause),
             };
             if is_aligned.map_err(reset)? || !self.collect_output(cx, client, Role::Standby) {
@@ -347,10 +347,10 @@ impl Mirror {
                 let pool = cx.slots.pool_of(client).unwrap_or(usize::MAX);
                 mark_behind(cx, pool, standby.backend, Role::Standby.lost());
             }
-            return Err(Verdict::Reset(standby.failure.unwrap_or(Why::Diverged)));
+            return Err(Verdict::Reset(standby.failure.unwrap_or(EndReason::Diverged)));
         }
         self.throttled = false;
-        self.forward_to_both(cx, client, false).map_err(|_| Verdict::Reset(Why::Limit))
+        self.forward_to_both(cx, client, false).map_err(|_| Verdict::Reset(EndReason::Limit))
     }
 
     /// Ends the protection of a client, and resets the connection to one of its backends.
@@ -389,7 +389,7 @@ impl Mirror {
         match leg.id {
             Some(id) => wake(cx, id),
             None if retries => {}
-            None if leg.fin => end_client(cx, client, true, Why::ServerClosed),
+            None if leg.fin => end_client(cx, client, true, EndReason::BackendClosed),
             None => end_client(cx, client, false, leg.failure.unwrap_or_default()),
         }
     }

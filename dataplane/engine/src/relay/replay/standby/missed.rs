@@ -10,7 +10,7 @@ use crate::connections::{End, end};
 use crate::relay::RelayContext;
 use crate::relay::replay::standby::stale::{is_stale, mark_others, mark_refusing, mark_stale};
 use crate::relay::replay::transfer::{accepts_data, is_closed};
-use crate::service::relay::{Relay, Why};
+use crate::service::relay::{EndReason, Relay};
 use crate::tcp::tcb::TcbFlags;
 
 /// What a connection knows about the other backend after its mirror has ended.
@@ -85,7 +85,7 @@ pub(super) fn guard_unprotected(cx: &mut RelayContext<'_>, client: u32) {
     let Some((tcb, leg)) = cx.slots.tcb(client).zip(cx.slots.tcb(id)) else { return };
     if is_stale(cx, pool, own) {
         let is_open = !is_closed(leg);
-        cx.slots.set_end_reason(client, Why::Ordered);
+        cx.slots.set_end_reason(client, EndReason::BackendDisabled);
         if is_open {
             cx.abort(id);
         }

@@ -7,7 +7,7 @@ use crate::buffer::{BufferUsage, Pool};
 use crate::connections::Slots;
 use crate::digest::Digest;
 use crate::relay::replay::ReplayCause;
-use crate::service::relay::{Side, Why};
+use crate::service::relay::{EndReason, Side};
 use crate::snapshot::{Reader, SnapshotError, Writer, ensure};
 use crate::tcp::tcb::TcbFlags;
 use crate::time::Instant;
@@ -53,7 +53,7 @@ pub(super) struct Leg {
     /// Whether all output up to a FIN has been moved to the comparison.
     pub fin: bool,
     /// Why the connection closed, unless it closed normally.
-    pub failure: Option<Why>,
+    pub failure: Option<EndReason>,
     /// Whether the connection has closed, and the backend has not acknowledged all data that was forwarded.
     pub lacks_input: bool,
 }
@@ -296,7 +296,7 @@ impl Mirror {
             out.u32(id.unwrap_or(u32::MAX));
             out.u16(backend);
             out.bool(fin);
-            out.u8(failure.unwrap_or(Why::Unknown) as u8);
+            out.u8(failure.unwrap_or(EndReason::Unknown) as u8);
         }
         self.comparison.save(pool, out);
         [self.started, self.promoted, self.throttled].iter().for_each(|flag| out.bool(*flag));
@@ -311,7 +311,8 @@ impl Mirror {
                 id: Some(input.u32(what)?).filter(|id| *id != u32::MAX),
                 backend: input.u16(what)?,
                 fin: input.bool(what)?,
-                failure: Why::from_number(input.u8(what)?).filter(|why| *why != Why::Unknown),
+                failure: EndReason::from_number(input.u8(what)?)
+                    .filter(|reason| *reason != EndReason::Unknown),
                 lacks_input: false,
             })
         };

@@ -12,7 +12,7 @@ use crate::relay::replay::standby::missed::guard_refused;
 use crate::relay::replay::standby::wake;
 use crate::relay::replay::transfer::{accepts_data, is_closed};
 use crate::relay::replay::work::end_turn;
-use crate::service::relay::Why;
+use crate::service::relay::EndReason;
 use crate::tcp::stream::blocks_for;
 use crate::tcp::tcb::TcbFlags;
 use crate::tcp::{context, sizing};
@@ -41,9 +41,9 @@ impl Mirror {
         if let Some(end) = end(tcb, cx.now, cx.config) {
             leg.failure = match end {
                 End::Closed => None,
-                End::TimedOut => Some(Why::ServerSilent),
-                End::Aborted => Some(Why::Limit),
-                End::Reset | End::Refused => Some(Why::ServerReset),
+                End::TimedOut => Some(EndReason::BackendSilent),
+                End::Aborted => Some(EndReason::Limit),
+                End::Reset | End::Refused => Some(EndReason::BackendReset),
             };
             leg.lacks_input = !tcb.send.is_empty();
             if !tcb.has(TcbFlags::ACCEPTED)

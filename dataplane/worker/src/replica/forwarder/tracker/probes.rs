@@ -5,7 +5,7 @@
 
 use engine::seq::SeqNumber;
 use engine::settings::Keepalive;
-use engine::shard::{ForwardedRef, Shard, Why};
+use engine::shard::{EndReason, ForwardedRef, Shard};
 
 use super::super::mirror::PASS_US;
 use super::phase::{Open, Opening, Phase, Tick};
@@ -331,13 +331,13 @@ impl Track {
     /// Records the reason why this node times out the connection.
     pub fn record_timeout_reason(&mut self, now_us: u64, idle_us: Option<u64>) {
         let reason = if self.state().is_handshake() {
-            Why::ClientSilent
+            EndReason::ClientSilent
         } else if idle_us.is_some_and(|max_us| self.phase.idle_us(now_us) > max_us) {
-            Why::Limit
+            EndReason::Limit
         } else if self.endpoints[CLIENT].unanswered {
-            Why::ClientSilent
+            EndReason::ClientSilent
         } else {
-            Why::ServerSilent
+            EndReason::BackendSilent
         };
         self.reason = self.reason.or(reason);
     }

@@ -9,7 +9,7 @@
 //! So the backend's bare ACKs pass if the numbers are close. Nothing else does.
 
 use engine::seq::SeqNumber;
-use engine::shard::{ForwardChange, ForwardedRef, Why};
+use engine::shard::{EndReason, ForwardChange, ForwardedRef};
 use engine::wire::segment::Segment;
 use engine::wire::tcp::Flags;
 
@@ -248,7 +248,8 @@ impl Tracker {
         unproven.contradictions = unproven.contradictions.saturating_add(weight);
         if unproven.contradictions >= MAX_CONTRADICTIONS {
             let has_client_reset = track.endpoints[CLIENT].reset != Reset::None;
-            track.reason = if has_client_reset { Why::ClientReset } else { Why::ServerReset };
+            track.reason =
+                if has_client_reset { EndReason::ClientReset } else { EndReason::BackendReset };
         }
     }
 
@@ -256,7 +257,7 @@ impl Tracker {
     fn remove_unproven(&mut self, id: u32) -> Verdict {
         let backend = self.tracks[id as usize].endpoints[BACKEND];
         if self.queue_change(id, ForwardChange::Ended) {
-            self.tracks[id as usize].reason = Why::Closed;
+            self.tracks[id as usize].reason = EndReason::Closed;
             self.proofs.ended += 1;
         }
 

@@ -3,7 +3,7 @@
 //! Every segment is forwarded, and the endpoints validate it. These numbers affect only the node's view of the state.
 
 use engine::seq::SeqNumber;
-use engine::shard::{ForwardedRef, Why};
+use engine::shard::{EndReason, ForwardedRef};
 use engine::wire::plain::Plain;
 use engine::wire::segment::Segment;
 use engine::wire::tcp::Flags;
@@ -118,7 +118,7 @@ pub(super) struct Track {
     /// Number of quick probes that remain to be sent.
     pub quick_left: u8,
     /// The reason why the connection is ending. Cleared once it has been reported.
-    pub reason: Why,
+    pub reason: EndReason,
 }
 
 const _: () = assert!(size_of::<Track>() == 64);
@@ -155,9 +155,11 @@ impl Track {
         let logged = connection.reported();
         // A direct connection that was closed without a logged reason may still be in use.
         let is_released = sight == Sight::ClientOnly && connection.is_closed();
-        let why = if is_released { logged.why.or(Why::ClientClosed) } else { logged.why };
-        let closer =
-            [Why::ClientClosed, Why::ServerClosed].iter().position(|reason| *reason == why);
+        let reason =
+            if is_released { logged.reason.or(EndReason::ClientClosed) } else { logged.reason };
+        let closer = [EndReason::ClientClosed, EndReason::BackendClosed]
+            .iter()
+            .position(|own| *own == reason);
         let state = match closer {
             Some(CLIENT) if sight == Sight::ClientOnly => State::HalfClosed,
             _ if connection.is_closed() => State::Closed,
@@ -423,7 +425,7 @@ impl Track {
         self.endpoints[CLIENT].has_fin = true;
         self.endpoints[CLIENT].fin = self.endpoints[BACKEND].acked;
         // After any other reason, the next primary would remove the connection.
-        self.reason = Why::ClientClosed;
+        self.reason = EndReason::ClientClosed;
         Event::OneFinAcked
     }
 
@@ -468,8 +470,8 @@ impl Track {
         let unseen_close =
             self.inherited || !self.sees_backend() && self.state() == State::HalfClosed;
         self.reason = self.reason.or(match unsolicited {
-            None if unseen_close => Why::Closed,
-            _ => [Why::ClientReset, Why::ServerReset][unsolicited.unwrap_or(from)],
+            None if unseen_close => EndReason::Closed,
+            _ => [EndReason::ClientReset, EndReason::BackendReset][unsolicited.unwrap_or(from)],
         });
         Event::Reset
     }
@@ -556,7 +558,7 @@ impl Track {
         if jumps && !self.inherited {
             // A new connection has replaced the one that these numbers belong to.
             self.endpoints = Default::default();
-            self.reason = Why::default();
+            self.reason = EndReason::default();
             self.confidence = Confidence::Adopted;
         } else if !continues && !is_adopted {
             self.confidence = Confidence::Learned;
@@ -599,7 +601,9 @@ impl Track {
             (self.endpoints[from].has_fin, self.endpoints[from].fin) = (true, segment.end);
         }
         let now = self.fins_acked();
-        for (side, reason) in [(CLIENT, Why::ClientClosed), (BACKEND, Why::ServerClosed)] {
+        for (side, reason) in
+            [(CLIENT, EndReason::ClientClosed), (BACKEND, EndReason::BackendClosed)]
+        {
             let receiver = self.endpoints[1 - side];
             // If the stream continues beyond a FIN, that FIN was forged or stale.
             self.endpoints[side].has_fin &=

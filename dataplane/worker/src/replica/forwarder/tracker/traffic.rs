@@ -4,7 +4,7 @@
 use std::mem;
 
 use arrayvec::ArrayVec;
-use engine::shard::{ForwardChange, ForwardReport, Why};
+use engine::shard::{EndReason, ForwardChange, ForwardReport};
 use engine::tcp;
 
 use super::state::State;
@@ -30,7 +30,7 @@ impl Track {
     }
 
     fn has_unreported(&self) -> bool {
-        self.unreported() != [0; 2] || self.reason != Why::Unknown
+        self.unreported() != [0; 2] || self.reason != EndReason::Unknown
     }
 
     /// Returns the number of bytes from and to the client since the last report.
@@ -63,7 +63,7 @@ impl Tracker {
             bytes_in,
             bytes_out,
             acked: track.endpoints.map(|end| end.acked),
-            why: track.reason,
+            reason: track.reason,
         };
         let is_confirmed =
             || self.changes.iter().any(|(other, change)| *other == id && change.is_confirmation());
@@ -76,7 +76,7 @@ impl Tracker {
             let track = &mut self.tracks[*id as usize];
             track.bytes[CLIENT] -= report.bytes_out as i64;
             track.bytes[BACKEND] -= report.bytes_in as i64;
-            track.reason = Why::Unknown;
+            track.reason = EndReason::Unknown;
         }
     }
 
