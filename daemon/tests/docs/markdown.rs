@@ -7,7 +7,15 @@ use crate::source::files;
 pub fn manual() -> Vec<String> {
     let mut pages = files("docs", ".md");
     pages.extend(
-        ["README.md", "CONTRIBUTING.md", "perf/README.md", "scripts/README.md"].map(String::from),
+        [
+            "README.md",
+            "CONTRIBUTING.md",
+            "perf/README.md",
+            "scripts/README.md",
+            "testing/harness/README.md",
+            "testing/sim/README.md",
+        ]
+        .map(String::from),
     );
     pages
 }
