@@ -42,7 +42,7 @@ impl WitnessConfig {
 /// # Errors
 /// Fails in the same cases as [`super::load`].
 pub fn load(path: &Path) -> Result<WitnessConfig, ConfigError> {
-    parse(&read_file(path)?, path, &mut Vec::new())
+    parse(&read_file(path)?, path)
 }
 
 /// Returns whether the file at `path` is meant for a witness, even if it has invalid settings.
@@ -53,11 +53,7 @@ pub fn is_witness_file(path: &Path) -> bool {
 }
 
 /// Like [`load`], but parses `text`.
-pub fn parse(
-    text: &str,
-    path: &Path,
-    _warnings: &mut Vec<String>,
-) -> Result<WitnessConfig, ConfigError> {
+pub fn parse(text: &str, path: &Path) -> Result<WitnessConfig, ConfigError> {
     let (file, lines) = deserialize::<WitnessFile>(text, path)?;
     let base = path.parent().unwrap_or(Path::new(""));
     let mut check = Checker::default();
@@ -95,7 +91,7 @@ name = "w"
 "#;
 
     fn read(text: &str) -> Result<WitnessConfig, ConfigError> {
-        parse(text, Path::new("/etc/holdfast/witness.toml"), &mut Vec::new())
+        parse(text, Path::new("/etc/holdfast/witness.toml"))
     }
 
     #[test]

@@ -85,15 +85,6 @@ pub fn load(name: &str, override_file: Option<&Path>) -> Result<Profile, Profile
     load_text(name, Some((&text, &path.display().to_string())))
 }
 
-/// Equals [`load`], because no profile file causes a warning.
-pub fn load_with_warnings(
-    name: &str,
-    override_file: Option<&Path>,
-    _warnings: &mut Vec<String>,
-) -> Result<Profile, ProfileError> {
-    load(name, override_file)
-}
-
 /// Like [`load`], but takes the overrides as TOML text and a source name for error messages.
 pub fn load_text(name: &str, overrides: Option<(&str, &str)>) -> Result<Profile, ProfileError> {
     let has_driver = |known| load(known, None).is_ok_and(|profile| profile.device.driver == name);

@@ -11,7 +11,7 @@ mod builtin;
 mod pci;
 mod profile;
 
-pub use builtin::{ProfileError, builtin, for_nic, load, load_text, load_with_warnings, names};
+pub use builtin::{ProfileError, builtin, for_nic, load, load_text, names};
 pub use pci::{NotAPciId, PciId};
 pub use profile::{
     Attach, Device, Eal, Frames, Idle, IdleStrategy, LongSegments, Mempool, Offloads,

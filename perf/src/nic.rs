@@ -61,13 +61,7 @@ impl Nic {
     /// Fails if the request is invalid or the host lacks a required resource. The message suggests a fix.
     pub fn open(request: &Request<'_>) -> anyhow::Result<Nic> {
         let Request { device, profile: name, mtu, threads, .. } = *request;
-        let mut warnings = Vec::new();
-        let profile = hw_profiles::load_with_warnings(name, request.profile_file, &mut warnings);
-        // Print the warnings first, since they may explain why the profile is invalid.
-        for warning in warnings {
-            eprintln!("warning: {warning}");
-        }
-        let profile = profile?;
+        let profile = hw_profiles::load(name, request.profile_file)?;
         let is_tap = profile.device.driver == TAP_DRIVER;
         ensure!(is_tap || request.bridge.is_none(), "invalid --bridge: requires --profile net_tap");
 

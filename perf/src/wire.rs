@@ -31,7 +31,7 @@ pub struct WireArgs {
 /// # Errors
 /// Fails if a device cannot be opened.
 pub fn run(args: &WireArgs) -> anyhow::Result<Infallible> {
-    let profile = hw_profiles::load_with_warnings("memif", None, &mut Vec::new())?;
+    let profile = hw_profiles::load("memif", None)?;
     let eal = Eal::init(&EalConfig::from_profile(&profile.eal, "holdfast-perf-wire", Vec::new()))
         .context("cannot initialize DPDK")?;
 

@@ -708,7 +708,7 @@ pub struct ReloadReport {
     /// The services whose certificates this node has replaced.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub renewed: Vec<String>,
-    /// Warnings about the configuration, such as ignored lines. Each starts with the file and line.
+    /// Warnings about the configuration, such as a pool without backends.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
     /// The changed keys.

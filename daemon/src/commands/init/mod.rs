@@ -191,7 +191,7 @@ struct Validated {
 
 fn validate(draft: &Draft, path: &Path) -> anyhow::Result<Validated> {
     if let Draft::Witness(text) = draft {
-        let witness = config::witness::parse(text, path, &mut Vec::new())?;
+        let witness = config::witness::parse(text, path)?;
         return Ok(Validated { voter: Some(witness.raft), appliance: None });
     }
 
