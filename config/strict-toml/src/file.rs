@@ -1,7 +1,7 @@
 //! Reads and decodes configuration files, up to a size limit.
 
 use std::fs::File;
-use std::io::{self, Read as _};
+use std::io::{self, Read};
 use std::path::Path;
 
 /// Maximum size of a configuration file, in bytes. Parsing needs several times the file size in memory.
@@ -21,8 +21,12 @@ pub struct EncodingError {
 /// # Errors
 /// Fails if the file cannot be read or exceeds the limit ([`io::ErrorKind::FileTooLarge`]).
 pub fn read_bytes(path: &Path) -> io::Result<Vec<u8>> {
+    read_limited(File::open(path)?)
+}
+
+fn read_limited(source: impl Read) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    File::open(path)?.take(MAX_FILE_BYTES as u64 + 1).read_to_end(&mut bytes)?;
+    source.take(MAX_FILE_BYTES as u64 + 1).read_to_end(&mut bytes)?;
     if bytes.len() > MAX_FILE_BYTES {
         let message = format!(
             "the file exceeds the limit of {} MiB; check the path, or make the file smaller",
@@ -38,7 +42,13 @@ pub fn read_bytes(path: &Path) -> io::Result<Vec<u8>> {
 /// # Errors
 /// Fails if [`read_bytes`] fails, or with an [`EncodingError`] inside the I/O error.
 pub fn read_text(path: &Path) -> io::Result<String> {
-    decode(&read_bytes(path)?).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
+    read_stream(File::open(path)?)
+}
+
+/// Like [`read_text`], for an open source such as the standard input.
+pub fn read_stream(source: impl Read) -> io::Result<String> {
+    decode(&read_limited(source)?)
+        .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }
 
 fn decode(bytes: &[u8]) -> Result<String, EncodingError> {

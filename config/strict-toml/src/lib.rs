@@ -27,7 +27,7 @@ use toml_parser::lexer::TokenKind;
 use node::Table;
 use problem::Problems;
 
-pub use file::{EncodingError, MAX_FILE_BYTES, read_bytes, read_text};
+pub use file::{EncodingError, MAX_FILE_BYTES, read_bytes, read_stream, read_text};
 pub use lines::Lines;
 pub use number::unit_of;
 pub use one_or_more::OneOrMore;

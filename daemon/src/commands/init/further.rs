@@ -15,8 +15,6 @@ use host::Topology;
 use super::{Draft, appliance_peer, has_hardware_options, write_new};
 use crate::{cli::InitArgs, exit::Failure, machine::system::System, output::text::shell_word};
 
-const MAX_INPUT_BYTES: u64 = 1 << 20;
-
 /// Adds a peer to the node's file at `path`, unless it has that address already.
 pub(super) fn add(path: &Path, address: IpAddr) -> anyhow::Result<()> {
     let text =
@@ -76,14 +74,10 @@ pub(super) fn derive(
     system: &System,
 ) -> anyhow::Result<Draft> {
     let text = match file == "-" {
-        true => io::read_to_string(io::Read::take(io::stdin(), MAX_INPUT_BYTES)),
+        true => strict_toml::read_stream(io::stdin()),
         false => strict_toml::read_text(file),
     };
     let text = text.with_context(|| format!("cannot read {}", file.display()))?;
-    ensure!(
-        file != "-" || (text.len() as u64) < MAX_INPUT_BYTES,
-        "the input is too long; pass it as a file"
-    );
     let first = config::parse(&text, file, &mut Vec::new()).context("invalid configuration")?;
 
     let addresses = peer_addresses(&first);
