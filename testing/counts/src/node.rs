@@ -123,8 +123,10 @@ impl Egress for BuildEgress<'_> {
         let (destination, source) = (Mac::default(), VMAC);
         let ethertype = ethernet::ETHERTYPE_IPV4;
         let link = ethernet::Header { destination, source, ethertype }.to_bytes();
-        let headers = [&link[..], packet.header];
-        let fits = headers.iter().chain(packet.payload).all(|part| frame.append(part));
+        let mut fits = frame.append(&link) && frame.append(packet.header);
+        for part in packet.payload {
+            fits &= frame.append(part);
+        }
         assert!(fits, "packet exceeds the MTU");
         self.output.push(frame);
     }

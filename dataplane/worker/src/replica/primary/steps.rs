@@ -8,9 +8,7 @@ use engine::wire::ethernet::{self, Mac};
 use replication::GateQueue;
 use replication::loans::is_lent;
 
-use crate::counters::Counters;
-use crate::io::port::Port;
-use crate::io::{Io, Ports};
+use crate::io::Io;
 use crate::nic::{Frame, Nic};
 
 use super::screen::Screen;
@@ -220,14 +218,10 @@ impl<N: Nic> Stepper<N> {
         Screened { count, refused }: Screened,
         io: &mut Io<N>,
     ) -> StepOutcome {
-        let Io { ports: Ports { lan, .. }, counters, .. } = io;
         let gated_before = GateQueue::ALL.map(|queue| self.log.gate.len_of(queue));
-        let backlog_before = lan.backlog();
+        let backlog_before = io.ports.lan.backlog();
 
-        // Do not learn neighbors from refused segments.
         let slot = &mut self.shards.slots[index];
-        let segments = accepted(&slot.waiting[..count], refused);
-        learn_neighbors(lan, now.local_us, self.ownership.vmac, segments, counters);
         let accepted_count = count as u64 - u64::from(refused.count_ones());
 
         // The log borrows the frames of large segments instead of copying them.
@@ -243,9 +237,13 @@ impl<N: Nic> Stepper<N> {
             }
         } else if is_due || accepted_count > 0 {
             slot.needs_time_step = false;
+            let vmac = self.ownership.vmac;
             let (step, waiting) = self.step_of(index);
             let mut arrivals = Arrivals::new();
-            arrivals.extend(accepted(&waiting[..count], refused).map(Waiting::arrival));
+            for waiting in accepted(&waiting[..count], refused) {
+                learn_neighbor(now.local_us, vmac, waiting.frame.bytes(), io);
+                arrivals.push(waiting.arrival());
+            }
             step.run(now, Input::Segments(&arrivals), loan, io);
         }
         io.counters.segments += accepted_count;
@@ -303,22 +301,13 @@ fn accepted<F>(waiting: &[Waiting<F>], refused: u64) -> impl Iterator<Item = &Wa
     numbered.filter(move |(number, _)| refused >> number & 1 == 0).map(|(_, waiting)| waiting)
 }
 
-/// Learns the senders' MAC addresses, except from frames that the peer has forwarded.
-fn learn_neighbors<'f, N: Nic>(
-    lan: &mut Port<N>,
-    now_us: u64,
-    vmac: Mac,
-    waiting: impl Iterator<Item = &'f Waiting<N::Frame>>,
-    counters: &mut Counters,
-) where
-    N::Frame: 'f,
-{
-    for Waiting { frame, .. } in waiting {
-        if let Some((link, packet)) = frame.bytes().split_at_checked(ethernet::HEADER_LEN)
-            && let [destination, sender] = link.as_chunks::<6>().0
-            && *destination == vmac.0
-        {
-            lan.observe(now_us, packet, Mac(*sender), counters);
-        }
+/// Learns the sender's MAC address, unless the peer has forwarded the frame.
+#[inline(always)]
+fn learn_neighbor<N: Nic>(now_us: u64, vmac: Mac, frame: &[u8], io: &mut Io<N>) {
+    if let Some((link, packet)) = frame.split_at_checked(ethernet::HEADER_LEN)
+        && let [destination, sender] = link.as_chunks::<6>().0
+        && *destination == vmac.0
+    {
+        io.ports.lan.observe(now_us, packet, Mac(*sender), &mut io.counters);
     }
 }
