@@ -1,10 +1,12 @@
-//! Names the characters that make a document invalid although it looks correct in an editor.
+//! Names the characters that make a document differ from how it looks in an editor.
 
 use toml_parser::Source;
 use toml_parser::lexer::TokenKind;
 
 const TYPOGRAPHIC_QUOTES: [char; 12] =
     ['“', '”', '„', '‟', '″', '＂', '‘', '’', '‚', '‛', '′', '´'];
+/// Editors may show these as line breaks, but they do not end a line in TOML.
+const UNICODE_LINE_BREAKS: [char; 3] = ['\u{85}', '\u{2028}', '\u{2029}'];
 
 /// Returns the offset of the first such character in each token of `text`.
 pub(super) fn find(text: &str) -> impl Iterator<Item = (usize, char)> {
@@ -23,7 +25,19 @@ pub(super) fn find(text: &str) -> impl Iterator<Item = (usize, char)> {
     })
 }
 
-/// Describes a character that [`find`] has returned, and how to correct it.
+/// Returns the line breaks after which a comment continues. They are valid, but hide what looks like the next line.
+pub(super) fn find_in_comments(text: &str) -> impl Iterator<Item = (usize, char)> {
+    let comments = Source::new(text).lex().filter(|token| token.kind() == TokenKind::Comment);
+    comments.filter_map(|token| {
+        let start = token.span().start();
+        let comment = text[start..token.span().end()].trim_end();
+        let (offset, ch) =
+            comment.char_indices().find(|(_, ch)| UNICODE_LINE_BREAKS.contains(ch))?;
+        Some((start + offset, ch))
+    })
+}
+
+/// Describes a character that has been found, and how to correct it.
 pub(super) fn explain(ch: char, column: usize) -> String {
     let (kind, remedy) = match ch {
         '\r' => {
@@ -32,6 +46,9 @@ pub(super) fn explain(ch: char, column: usize) -> String {
         }
         _ if TYPOGRAPHIC_QUOTES.contains(&ch) => {
             ("typographic quotation mark", "use straight quotes: \"…\"")
+        }
+        _ if UNICODE_LINE_BREAKS.contains(&ch) => {
+            ("Unicode line break", "use an ordinary line break")
         }
         _ if ch.is_control() => ("control character", "remove it"),
         _ if ch.is_whitespace() => ("no-break or other special space", "use an ordinary space"),

@@ -15,13 +15,15 @@ pub(super) fn problems(
     errors: &[Error],
     advice: Advice,
 ) -> Vec<(usize, String)> {
-    if errors.is_empty() {
+    let mut found = Vec::from_iter(characters::find_in_comments(text));
+    if errors.is_empty() && found.is_empty() {
         return Vec::new();
     }
 
     // Such characters derail the parser, so its own errors would be misleading.
     let index = LineIndex::new(text);
-    let mut found = Vec::from_iter(characters::find(text));
+    found.extend(characters::find(text));
+    found.sort_unstable();
     found.dedup_by_key(|(offset, _)| index.number(*offset));
     if !found.is_empty() {
         return explain_first(&found, |&(offset, ch)| {

@@ -279,6 +279,7 @@ fn misleading_characters_are_named() {
         ("na\u{200b}me = 'a'", "invisible character (U+200B) in column 3; remove it"),
         ("\u{feff}name = 'a'", "invisible character (U+FEFF) in column 1"),
         ("name = 'a' # \x1b[0m", "control character (U+001B) in column 14; remove it"),
+        ("# note\u{2028}name = 'a'", "Unicode line break (U+2028) in column 7; use an ordinary"),
         ("# note\rname = 'a'\r", "carriage return without a line feed; save the file with LF"),
     ] {
         let message = message(&format!("port = 1\n{line}\n"));
