@@ -46,20 +46,22 @@ pub fn for_node(args: &NodeArgs) -> Result<PathBuf, Failure> {
 /// Reads the socket path from a configuration file. Other errors in the file are ignored, because they must not prevent
 /// a switchover.
 fn configured(file: &Path) -> Result<PathBuf, Failure> {
+    let name = file.display().to_string();
     let failure = |problem: String| {
-        let message = format!("{}: {problem}; specify the node's socket with -s", file.display());
+        let message = format!("{problem}\ncorrect the file, or specify the node's socket with -s");
         Failure { code: exit::PROBLEM, message }
     };
-    let text = strict_toml::read_text(file).map_err(|error| failure(error.to_string()))?;
+    let text = strict_toml::read_text(file).map_err(|error| failure(format!("{name}: {error}")))?;
     let value = |table, key| {
-        let value = strict_toml::lookup(&text, "line", table, key);
-        value.map_err(|error| failure(format!("invalid TOML: {error}")))
+        strict_toml::lookup(&text, &name, table, key).map_err(|error| failure(error.to_string()))
     };
+
     if let Some(socket) = value("admin", "socket")? {
         return Ok(file.parent().unwrap_or(Path::new("")).join(socket));
     }
-    let name = value("node", "name")?.ok_or_else(|| failure("node.name is missing".into()))?;
-    Ok(Path::new(DIRECTORY).join(format!("{name}.sock")))
+    let node = value("node", "name")?;
+    let node = node.ok_or_else(|| failure(format!("{name}: node.name is missing")))?;
+    Ok(Path::new(DIRECTORY).join(format!("{node}.sock")))
 }
 
 fn is_alive(socket: &Path) -> bool {
@@ -146,7 +148,7 @@ mod tests {
         let relative = format!("{named}[admin]\nsocket = \"left.sock\"\n");
         assert_eq!(found(&relative).unwrap(), directory.path().join("left.sock"));
         assert!(found("[node]\n").unwrap_err().contains("node.name"));
-        assert!(found("[node\n").unwrap_err().contains("invalid TOML: line:1: "));
+        assert!(found("[node\n").unwrap_err().contains("node.toml:1: "));
         fs::remove_file(&file).unwrap();
         assert!(configured(&file).unwrap_err().message.contains("node.toml"));
     }

@@ -161,7 +161,7 @@ impl Verdict {
                  transfer. Nodes of different releases cannot take over from each other after a crash.\n"
             ),
             UpgradeMethod::None => format!(
-                "{name} cannot receive state from the running node: connections will be lost when it takes over.\n"
+                "{name} cannot take over from the running node: remove the obstacles below, or connections will be lost.\n"
             ),
         };
         let line = |label: &str, ours: u16, theirs: u16| {
