@@ -1,6 +1,6 @@
 //! Generates the reference pages of the manual from the sources, and checks the manual's links and examples.
 //!
-//! A test fails if its page is out of date. `UPDATE_DOCS=1 cargo test --workspace --test docs` rewrites the pages. Two
+//! A test fails if its page is out of date. `UPDATE_DOCS=1 cargo test -p holdfast _current` rewrites the pages. Two
 //! other tests need private items: `src/run/metrics/reference.rs` generates `docs/metrics.md`, and
 //! `config/src/tests/manual.rs` checks the keys.
 

@@ -584,12 +584,12 @@ impl World {
             && self.nodes[node].event_log.iter().any(claimed)
     }
 
-    /// Returns the status of each of a node's workers.
+    /// Returns the status of each of a node's workers. Like any [query](Self::query), this advances the time.
     pub fn summaries(&mut self, node: usize) -> Vec<Summary> {
         self.query(node, Query::Summary)
     }
 
-    /// Returns the status of each of a node's shards.
+    /// Returns the status of each of a node's shards. Like any [query](Self::query), this advances the time.
     pub fn shards(&mut self, node: usize) -> Vec<ShardSummary> {
         self.summaries(node).into_iter().flat_map(|summary| summary.shards).collect()
     }
@@ -602,6 +602,7 @@ impl World {
         sum
     }
 
+    /// Advances the world by 200 steps, so that every worker responds. To time an event, use `Rig::run_until` instead.
     pub fn query<T>(&mut self, node: usize, query: impl Fn(Sender<T>) -> Query) -> Vec<T> {
         let [responses] = self.query_at_once([node], query);
         responses
