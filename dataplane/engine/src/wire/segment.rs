@@ -126,17 +126,17 @@ impl<'a> Segment<'a> {
         })
     }
 
-    /// Returns whether this is an unmatched segment, for which [`Shard::look_up`] found no connection.
+    /// Returns whether this is an unmatched segment, for which [`look_up`] found no connection.
     ///
-    /// [`Shard::look_up`]: crate::shard::Shard::look_up
+    /// [`look_up`]: crate::shard::ConnectionsView::look_up
     #[inline]
     pub fn is_unmatched(&self) -> bool {
         self.slot_hint == UNKNOWN_SLOT
     }
 
-    /// Returns the slot that [`Shard::look_up`] found for this segment, or [`NO_SLOT`].
+    /// Returns the slot that [`look_up`] found for this segment, or [`NO_SLOT`].
     ///
-    /// [`Shard::look_up`]: crate::shard::Shard::look_up
+    /// [`look_up`]: crate::shard::ConnectionsView::look_up
     /// [`NO_SLOT`]: crate::shard::NO_SLOT
     #[inline]
     pub fn slot(&self) -> u32 {
