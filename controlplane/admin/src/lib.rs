@@ -26,10 +26,10 @@ pub use socket::{AdminSocket, BindError};
 pub use sticky::{StickyCleared, StickyFilter, StickyPage, StickyRow};
 pub use types::{
     BackendCommand, BackendHealth, BackendLeg, BackendStatus, BondMemberStatus, CertificateStatus,
-    ClientTrustStatus, ConnPage, ConnRow, ConnStandby, ConnStats, ConnTls, ConnectionCounts,
-    Counters, Coverage, EtcdStatus, EventRecord, FastPathStatus, GroupStatus, KeyChange, KeyNames,
-    LinkStatus, MemoryStatus, NetworkStatus, OverloadStatus, PoolStatus, PortStatus,
-    RegisterStatus, ReloadMismatch, ReloadPreview, ReloadReport, ServiceStatus, StandbyStatus,
-    StateTransferStatus, Status, TcpState, TlsStatus, UnansweredClient, UnreachedGroup, VipStatus,
-    VoterStatus, VotingStatus, WorkerStatus,
+    ClientTrustStatus, ConnMode, ConnPage, ConnRow, ConnStandby, ConnStats, ConnTls,
+    ConnectionCounts, Counters, Coverage, EtcdStatus, EventRecord, FastPathStatus, GroupStatus,
+    KeyChange, KeyNames, LinkStatus, MemoryStatus, NetworkStatus, OverloadStatus, PoolStatus,
+    PortStatus, RegisterStatus, ReloadMismatch, ReloadPreview, ReloadReport, ServiceStatus,
+    StandbyStatus, StateTransferStatus, Status, TcpState, TlsStatus, UnansweredClient,
+    UnreachedGroup, VipStatus, VoterStatus, VotingStatus, WorkerStatus,
 };

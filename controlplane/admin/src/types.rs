@@ -575,6 +575,36 @@ pub struct ConnRow {
     /// null.
     #[serde(default, skip_serializing_if = "is_false")]
     pub forwarded: bool,
+    /// `None` if the node runs release 0.7.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mode: Option<ConnMode>,
+}
+
+/// How a node handles a connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum ConnMode {
+    /// A built-in service is the endpoint.
+    Terminated,
+    Relayed,
+    Forwarded,
+    /// The connection began as a relay, and has been forwarded since its backend accepted it.
+    LateBound,
+    /// The backend replies directly to the client.
+    Direct,
+}
+
+impl ConnMode {
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            ConnMode::Terminated => "terminated",
+            ConnMode::Relayed => "relayed",
+            ConnMode::Forwarded => "forwarded",
+            ConnMode::LateBound => "late-bound",
+            ConnMode::Direct => "direct",
+        }
+    }
 }
 
 fn is_false(value: &bool) -> bool {

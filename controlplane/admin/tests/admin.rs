@@ -134,6 +134,7 @@ fn row(port: u16, state: TcpState) -> ConnRow {
         client: None,
         backend: None,
         forwarded: false,
+        mode: None,
     }
 }
 

@@ -91,6 +91,7 @@ Filters (src and sport refer to the service, dst and dport to the client):
   dst [2001:db8::1]:40000
   service web             a service name
 
+MODE is forwarded, late-bound, relayed, direct, or terminated for a built-in service.
 A relayed connection is shown as one row. STATE, RECV-Q and SEND-Q have the form client/backend.
 Filters match the addresses, ports and state of either side.
 

@@ -6,7 +6,9 @@ use std::{
     process::ExitCode,
 };
 
-use admin::{AdminClient, ConnPage, ConnRow, ConnStandby, ConnStats, ConnTls, Coverage, Filter};
+use admin::{
+    AdminClient, ConnMode, ConnPage, ConnRow, ConnStandby, ConnStats, ConnTls, Coverage, Filter,
+};
 
 use crate::{
     cli::ConnsArgs,
@@ -16,9 +18,9 @@ use crate::{
 };
 
 const TABLE_ROWS: usize = 1000;
-const COLUMNS: [&str; 17] = [
-    "STATE", "RECV-Q", "SEND-Q", "LOCAL", "REMOTE", "SERVICE", "BACKEND", "IN", "OUT", "RTT",
-    "CWND", "RETRANS", "IDLE", "GROUP", "REPLAY", "STANDBY", "TLS",
+const COLUMNS: [&str; 18] = [
+    "STATE", "RECV-Q", "SEND-Q", "LOCAL", "REMOTE", "SERVICE", "MODE", "BACKEND", "IN", "OUT",
+    "RTT", "CWND", "RETRANS", "IDLE", "GROUP", "REPLAY", "STANDBY", "TLS",
 ];
 
 /// Lists the connections that match the filter.
@@ -91,6 +93,7 @@ fn render(page: &ConnPage) -> String {
 /// Returns whether a column applies to any of the rows. The table omits the other columns.
 fn applies_to_any(column: &str, rows: &[ConnRow]) -> bool {
     match column {
+        "MODE" => rows.iter().any(|row| row.mode.is_some()),
         "BACKEND" => rows.iter().any(|row| row.backend.is_some()),
         "GROUP" => rows.iter().any(|row| row.group.is_some()),
         "REPLAY" => rows.iter().any(|row| row.stats.replay.is_some()),
@@ -126,6 +129,7 @@ fn cells(row: &ConnRow) -> [String; COLUMNS.len()] {
         row.local.to_string(),
         remote(row),
         text::printable(&row.service),
+        row.mode.map_or("-", ConnMode::name).into(),
         backend.map_or("-".into(), |backend| text::printable(&backend.name)),
         text::bytes(row.stats.bytes_in),
         text::bytes(row.stats.bytes_out),
@@ -223,6 +227,7 @@ mod tests {
             client: None,
             backend: None,
             forwarded: false,
+            mode: None,
         }
     }
 
@@ -277,6 +282,16 @@ mod tests {
         let mixed = lines(vec![forwarded(), self::row()]);
         assert!(mixed[1].starts_with("established - - 10.77.0.100:5432"), "{mixed:?}");
         assert!(mixed[2].starts_with("established 1 2 10.77.0.100:5432"), "{mixed:?}");
+    }
+
+    #[test]
+    fn mode_has_a_column_and_a_field() {
+        let late = ConnRow { forwarded: true, mode: Some(ConnMode::LateBound), ..relayed() };
+        assert_eq!(serde_json::to_value(&late).unwrap()["mode"], "late-bound");
+
+        let lines = lines(vec![late]);
+        assert_eq!(lines[0], "STATE LOCAL REMOTE SERVICE MODE BACKEND IN OUT IDLE");
+        assert!(lines[1].contains(" db late-bound pg1"), "{lines:?}");
     }
 
     #[test]

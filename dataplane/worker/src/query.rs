@@ -223,6 +223,8 @@ pub struct ListedConnection {
 pub struct ListedForwarded {
     /// The connection, with the latest byte counts available on this node.
     pub info: ForwardedInfo,
+    /// Whether the backend replies directly to the client.
+    pub is_direct: bool,
     /// The backend's name, if a reload has removed it.
     pub removed_backend: Option<String>,
     /// The TCP state. An inactive node can only distinguish half-open from established connections.

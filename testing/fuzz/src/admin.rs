@@ -55,6 +55,7 @@ fn rows() -> Vec<ConnRow> {
         client: None,
         backend: None,
         forwarded: false,
+        mode: None,
     };
     vec![
         row("10.77.0.100:80", "10.77.0.9:40000", TcpState::Established),

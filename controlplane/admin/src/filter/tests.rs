@@ -14,6 +14,7 @@ fn row(local: &str, remote: &str, state: TcpState, service: &str) -> ConnRow {
         client: None,
         backend: None,
         forwarded: false,
+        mode: None,
     }
 }
 

@@ -2,10 +2,11 @@
 
 use std::net::SocketAddr;
 
-use admin::{BackendLeg, ConnRow, ConnStandby, ConnStats, ConnTls, Coverage, TcpState};
+use admin::{BackendLeg, ConnMode, ConnRow, ConnStandby, ConnStats, ConnTls, Coverage, TcpState};
 use config::Cluster;
 use engine::{
     addr::Endpoint,
+    settings::ServiceKind,
     shard::{self, ConnectionInfo},
     tcp::State,
     tls::Details,
@@ -35,12 +36,13 @@ pub fn row(shard: u16, listed: &ListedConnection, cluster: &Cluster) -> ConnRow 
             Box::new(backend_leg(info, listed.removed_backend.clone().or(name)))
         }),
         forwarded: false,
+        mode: Some(mode(listed, cluster)),
     }
 }
 
 /// Returns the row for a forwarded connection. Queue sizes and RTTs are known only to its endpoints.
 pub fn forwarded_row(shard: u16, listed: &ListedForwarded, cluster: &Cluster) -> ConnRow {
-    let ListedForwarded { info, removed_backend, state: tcp_state, idle_us } = listed;
+    let ListedForwarded { info, is_direct, removed_backend, state: tcp_state, idle_us } = listed;
     let (bytes_in, bytes_out) = (info.reported.bytes_in, info.reported.bytes_out);
     let stats = ConnStats { bytes_in, bytes_out, idle_us: *idle_us, ..ConnStats::default() };
     let backend = BackendLeg {
@@ -64,7 +66,18 @@ pub fn forwarded_row(shard: u16, listed: &ListedForwarded, cluster: &Cluster) ->
         client: None,
         backend: Some(Box::new(backend)),
         forwarded: true,
+        mode: Some(if *is_direct { ConnMode::Direct } else { ConnMode::Forwarded }),
     }
+}
+
+fn mode(listed: &ListedConnection, cluster: &Cluster) -> ConnMode {
+    // The index of a retired service is beyond those of the configured ones.
+    let is_relay = || {
+        let by_name = || cluster.services.iter().find(|it| it.name == listed.client.service_name);
+        let service = cluster.services.get(usize::from(listed.client.service)).or_else(by_name);
+        service.is_some_and(|service| matches!(service.kind, ServiceKind::Relay { .. }))
+    };
+    if listed.backend.is_some() || is_relay() { ConnMode::Relayed } else { ConnMode::Terminated }
 }
 
 fn backend_leg(info: &ConnectionInfo, name: Option<String>) -> BackendLeg {

@@ -33,7 +33,8 @@ pub(super) fn chunk<N: Nic>(
         let state = status.map_or(logged_state, |status| status.state);
         let idle_us = status.map(|status| status.idle_us);
         let removed_backend = super::removed_name(&slot.shard, info.backend_indices);
-        (slot.index, ListedForwarded { info, removed_backend, state, idle_us })
+        let is_direct = slot.shard.forwarded().get(info.id).is_some_and(|entry| entry.is_direct());
+        (slot.index, ListedForwarded { info, is_direct, removed_backend, state, idle_us })
     }));
     let last = chunk.forwarded.last().filter(|_| chunk.forwarded.len() == CONNECTIONS_PER_CHUNK);
     let next = match last {
