@@ -53,6 +53,7 @@ pub use node::ports::{Bond, BondMode, PortRole, PortSettings};
 pub use node::profiles::Profiles;
 pub use parts::content_manifest;
 pub use pools::backend_address::{InvalidBackend, is_srv_name};
+pub use pools::mode::ModeReason;
 pub use register::etcd::Etcd;
 pub use register::{Fence, Raft, Register};
 pub use services::tls::{ServiceTls, TlsFiles};
@@ -131,6 +132,9 @@ pub struct Cluster {
     /// The backend pools of `relay` services.
     #[serde(flatten, serialize_with = "engine::settings::stored::serialize_pools")]
     pub pools: Vec<PoolSettings>,
+    /// Why each of the pools has its mode.
+    #[serde(skip)]
+    pub mode_reasons: Vec<ModeReason>,
     /// The backends' host names that end with a dot in the file, so that no search domain applies.
     #[serde(skip)]
     pub absolute_names: Vec<String>,

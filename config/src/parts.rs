@@ -3,7 +3,7 @@
 use std::{net::IpAddr, sync::Arc};
 
 use contract::Incarnation;
-use controlplane::manifest::hide_credentials;
+use controlplane::manifest::{RESOLVED, hide_credentials};
 use controlplane::{Identity, Manifest, MemberConfig, NodeName, Offer};
 use engine::{
     buffer::BLOCK_BYTES,
@@ -19,7 +19,8 @@ use serde_json::json;
 
 use super::register::Common;
 use super::{
-    Cidr, Cluster, CommitSettings, Encryption, IngressSettings, NodeConfig, Rule, versions,
+    Cidr, Cluster, CommitSettings, Encryption, IngressSettings, ModeReason, NodeConfig, Rule,
+    versions,
 };
 use crate::cluster::limits;
 
@@ -116,7 +117,20 @@ impl NodeConfig {
                 _ => {}
             }
         }
-        Manifest::from_settings(&settings).expect("the configuration serializes with string keys")
+
+        // The last release relays these pools, so their mode is not part of the base manifest.
+        let mut resolved = String::new();
+        for (index, pool) in self.cluster.pools.iter().enumerate() {
+            if self.cluster.mode_reasons[index] == ModeReason::Default
+                && let Some(keys) = settings["cluster"]["pool"][index].as_object_mut()
+            {
+                keys.remove("forward");
+                resolved += &format!("{RESOLVED}pool[{}].forward = true\n", pool.name);
+            }
+        }
+
+        let base = Manifest::from_settings(&settings);
+        base.expect("the configuration serializes with string keys").extended(&resolved)
     }
 
     /// Returns the text of the manifest for people to compare. Only the cluster's secret could reveal its credentials.

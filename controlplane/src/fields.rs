@@ -25,6 +25,8 @@ const PATHS: u8 = 12;
 const AVAILABILITY: u8 = 13;
 const DECIDED: u8 = 14;
 const DOCUMENTS: u8 = 15;
+const FULL_CONFIG: u8 = 16;
+const FULL_OFFER: u8 = 17;
 
 /// Marks a heartbeat of release 0.7.0 or later. Given a lower value, a primary of 0.7.0 turns features off.
 const REQUIRED_REVISION: u8 = 3;
@@ -59,6 +61,10 @@ pub struct Fields {
     pub decided: Decided,
     /// `None` if the sender runs release 0.7.0, which keeps no record of decisions.
     pub documents: Option<Announcement>,
+    /// The digest of the sender's configuration, if it differs from that of its [base](crate::Manifest::base).
+    pub full_config: Option<[u8; 32]>,
+    /// The same for the configuration that the sender offers.
+    pub full_offer: Option<[u8; 32]>,
 }
 
 /// The state of the documents that the sender shares with its peers.
@@ -261,6 +267,12 @@ impl Fields {
             let ids = [own.decisions, own.client_trust, own.client_trust_us].map(u64::to_le_bytes);
             field(DOCUMENTS, &[ids.as_flattened(), &[own.is_stored, own.is_author].map(u8::from)]);
         }
+
+        for (tag, digest) in [(FULL_CONFIG, self.full_config), (FULL_OFFER, self.full_offer)] {
+            if let Some(digest) = digest {
+                field(tag, &[&digest]);
+            }
+        }
     }
 
     pub(crate) fn read(bytes: &[u8]) -> Result<Fields, FieldsError> {
@@ -333,6 +345,8 @@ impl Fields {
                     is_author: reader.u8()? != 0,
                 });
             }
+            FULL_CONFIG => self.full_config = Some(*value.first_chunk()?),
+            FULL_OFFER => self.full_offer = Some(*value.first_chunk()?),
             // A newer release may send other fields.
             _ => {}
         }

@@ -10,11 +10,15 @@ use serde_json::Value;
 /// Maximum number of lines shown in a diff. Further lines are only counted.
 const MAX_DIFF_LINES: usize = 40;
 
+/// The prefix of the lines that [extend](Manifest::extended) a manifest.
+pub const RESOLVED: &str = "resolved.";
+
 /// A line-oriented text and its digest. Equal digests imply equal texts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Manifest {
     digest: [u8; 32],
     text: Arc<str>,
+    base: Option<Arc<Manifest>>,
 }
 
 impl Manifest {
@@ -27,7 +31,23 @@ impl Manifest {
     #[must_use]
     pub fn new(text: impl Into<Arc<str>>) -> Manifest {
         let text = text.into();
-        Manifest { digest: *blake3::hash(text.as_bytes()).as_bytes(), text }
+        Manifest { digest: *blake3::hash(text.as_bytes()).as_bytes(), text, base: None }
+    }
+
+    /// Appends lines for the defaults that the last release resolves differently. Each starts with [`RESOLVED`].
+    #[must_use]
+    pub fn extended(self, lines: &str) -> Manifest {
+        if lines.is_empty() {
+            return self;
+        }
+        let full = Manifest::new([self.text(), lines].concat());
+        Manifest { base: Some(Arc::new(self)), ..full }
+    }
+
+    /// Returns the manifest that the last release computes for the same file.
+    #[must_use]
+    pub fn base(&self) -> &Manifest {
+        self.base.as_deref().unwrap_or(self)
     }
 
     /// Builds a manifest with one line per setting, such as `service[web].port = 80`, in a fixed order. Lists of tables

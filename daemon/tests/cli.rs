@@ -164,6 +164,19 @@ fn check_reports_errors_and_exits_with_1() {
 }
 
 #[test]
+fn check_shows_the_mode_of_each_pool() {
+    let pools = "[[cluster.pool]]\nname = 'plain'\n\
+                 [[cluster.pool]]\nname = 'replayed'\nreplay = true\n\
+                 [[cluster.pool]]\nname = 'chosen'\nforward = false\n";
+    let table = "POOL      MODE       REASON\n\
+                 plain     forwarded  the default\n\
+                 replayed  relayed    replay needs a relay\n\
+                 chosen    relayed    forward = false\n";
+    let text = check(&format!("{NODE}{pools}"), &[], 0).stdout;
+    assert!(text.contains(table), "{text}");
+}
+
+#[test]
 fn equal_clusters_have_equal_manifests() {
     let other = NODE
         .replace("name = \"a\"", "name = \"x\"")

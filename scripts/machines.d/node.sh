@@ -27,6 +27,7 @@ pool = "postgres"
 
 [[cluster.pool]]
 name = "postgres"
+forward = false
 check = "connect"
 
 [[cluster.pool.backend]]

@@ -18,6 +18,7 @@ use super::{
     Cluster, CommitSettings, ContentRoot, IngressSettings, Profiles, Rule, addresses, pools,
     services,
 };
+use crate::pools::mode::{self, ModeReason};
 use crate::pools::{checks, direct};
 use crate::services::tls;
 
@@ -61,7 +62,14 @@ pub fn read(
     let sources = limits::sources(&section.per_source, check);
 
     let rule = commit.map_or(Rule::Swmu, |commit| commit.rule);
-    let context = ServiceContext { vips: vips.as_deref(), rule, size, max_connections };
+    let mode_reasons = mode::reasons(&section.pools, &section.services, tcp != default_tcp());
+    let context = ServiceContext {
+        vips: vips.as_deref(),
+        rule,
+        size,
+        max_connections,
+        mode_reasons: &mode_reasons,
+    };
     let Services { pools, checks, services, roots } = read_services(section, &context, base, check);
     let tls = tls::services(&section.services, check);
 
@@ -91,6 +99,7 @@ pub fn read(
         sources,
         services,
         pools,
+        mode_reasons,
         checks,
         absolute_names: pools::absolute_names(&section.pools),
         name_servers,
@@ -139,6 +148,7 @@ struct ServiceContext<'a> {
     rule: Rule,
     size: Size,
     max_connections: u32,
+    mode_reasons: &'a [ModeReason],
 }
 
 /// The validated `[[cluster.service]]` and `[[cluster.pool]]` tables.
@@ -156,9 +166,9 @@ fn read_services(
     base: &Path,
     check: &mut Checker,
 ) -> Services {
-    let ServiceContext { vips, rule, size, max_connections } = *context;
+    let ServiceContext { vips, rule, size, max_connections, mode_reasons } = *context;
 
-    let pools = pools::pools(&section.pools, vips, check);
+    let pools = pools::pools(&section.pools, mode_reasons, vips, check);
     let checks = checks::checks(&section.pools, &pools, base, check);
 
     let pool_index = pools::PoolIndex::new(&pools);
@@ -168,7 +178,10 @@ fn read_services(
 
     // The lists differ only if a service is invalid, in which case the file is rejected.
     for (service, section) in services.iter_mut().zip(&section.services) {
-        if services::forwards(section, &pool_index) {
+        // The last release keeps the small defaults for a pool without a `forward` key, and nodes compare them.
+        let is_explicit =
+            |pool: u16| mode_reasons.get(usize::from(pool)) == Some(&ModeReason::Explicit);
+        if services::forwards(section, &pool_index) && service.pools().all(is_explicit) {
             size.allow_storms(service, section, max_connections);
         }
     }
@@ -270,9 +283,13 @@ pub fn derived_vmac(name: &str, vips: &[Cidr]) -> MacAddress {
     MacAddress([0x02, 0x48, 0x46, a, b, c])
 }
 
-fn tcp(section: &TcpSection, check: &mut Checker) -> TcpConfig {
+fn default_tcp() -> TcpConfig {
     // With the engine's default TIME-WAIT duration, clients that reuse a port would have to wait.
-    let mut tcp = TcpConfig { msl_us: 1_000_000, ..TcpConfig::default() };
+    TcpConfig { msl_us: 1_000_000, ..TcpConfig::default() }
+}
+
+fn tcp(section: &TcpSection, check: &mut Checker) -> TcpConfig {
+    let mut tcp = default_tcp();
     let keys = [
         ("cluster.tcp.min_rto_ms", section.min_rto_ms, 1, 10_000, &mut tcp.min_rto_us),
         ("cluster.tcp.delayed_ack_ms", section.delayed_ack_ms, 0, 499, &mut tcp.delayed_ack_us),

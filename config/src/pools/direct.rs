@@ -22,8 +22,10 @@ const MAX_HOST_BACKENDS: usize = 1024;
 /// The value of a pool's `forward` key.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Forward {
-    /// Connections are terminated at the node and relayed (`false`).
+    /// The key is absent, so the other keys [select the mode](super::mode).
     #[default]
+    Unset,
+    /// Connections are terminated at the node and relayed (`false`).
     No,
     /// Packets are forwarded with rewritten addresses and ports (`true`).
     Yes,

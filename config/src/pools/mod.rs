@@ -3,6 +3,7 @@
 pub(crate) mod backend_address;
 pub(crate) mod checks;
 pub(crate) mod direct;
+pub(crate) mod mode;
 pub(crate) mod reachable;
 pub(crate) mod replay;
 pub(crate) mod standby;
@@ -15,11 +16,12 @@ use std::{
 
 use engine::{
     addr::{Addr, Endpoint},
-    settings::{BackendConfig, Balance, PoolMode, PoolSettings, ProxyHeader, bounds},
+    settings::{BackendConfig, Balance, PoolSettings, ProxyHeader, bounds},
 };
 
 use self::backend_address::{BackendAddress, is_srv_name};
 use self::direct::Forward;
+use self::mode::ModeReason;
 use super::Cidr;
 use super::checker::Checker;
 use super::schema::{BackendSection, PoolSection};
@@ -105,6 +107,7 @@ pub fn name_servers(
 /// Validates all pools. `vips` is `None` if `cluster.vip` is invalid.
 pub fn pools(
     sections: &[PoolSection],
+    mode_reasons: &[ModeReason],
     vips: Option<&[Cidr]>,
     check: &mut Checker,
 ) -> Vec<PoolSettings> {
@@ -117,7 +120,7 @@ pub fn pools(
         let message = format!("\"{name}\" is already the name of another pool");
         check.require(is_new, &format!("{key}.name"), message, "give each pool a unique name");
 
-        pools.push(read_pool(section, &key, &name, vips, check));
+        pools.push(read_pool(section, &key, &name, &mode_reasons[index], vips, check));
     }
     pools
 }
@@ -137,6 +140,7 @@ fn read_pool(
     section: &PoolSection,
     key: &str,
     name: &str,
+    mode_reason: &ModeReason,
     vips: Option<&[Cidr]>,
     check: &mut Checker,
 ) -> PoolSettings {
@@ -169,7 +173,7 @@ fn read_pool(
     }
 
     (pool.proxy_header, pool.proxy_tls) = proxy_header(section, key, check);
-    pool.mode = mode(section, key, check);
+    pool.mode = mode::read(section, mode_reason, key, check);
     check_single_writer(section, key, check);
     read_affinity(section, key, &mut pool, check);
     read_retries_and_timers(section, key, &mut pool, check);
@@ -223,17 +227,6 @@ fn read_affinity(section: &PoolSection, key: &str, pool: &mut PoolSettings, chec
     }
 
     pool.redispatch = section.redispatch.unwrap_or(true);
-}
-
-/// Returns the pool's mode. A section that selects several has a [conflict](crate::conflicts).
-fn mode(section: &PoolSection, key: &str, check: &mut Checker) -> PoolMode {
-    let replay = replay::read(section, key, check).map(PoolMode::Replay);
-    let standby = standby::read(section, key, check).map(PoolMode::Standby);
-    match section.forward {
-        Forward::No => replay.or(standby).unwrap_or_default(),
-        Forward::Direct => PoolMode::Direct,
-        _ => PoolMode::Forward,
-    }
 }
 
 /// Returns the version of the pool's PROXY header, and whether the header describes the client's TLS session.

@@ -45,7 +45,7 @@ pub struct PoolSection {
     /// the TLS session](tls.md#passing-session-details-to-backends). Default: `none`.
     pub proxy_header: Option<String>,
     /// [Mode](load-balancing.md#modes): `false` (TCP proxy), `true` (NAT) or `"direct"` (direct server return).
-    /// Default: false.
+    /// Default: true, unless another key [needs a relay](load-balancing.md#the-default-mode).
     #[serde(default)]
     pub forward: Forward,
     /// [Backend failover](backend-failover.md): `false`, `true` (or `"http"`) or `"plain"`. Default: false.

@@ -56,10 +56,10 @@ pub struct ServiceSection {
     /// otherwise 1024.
     pub recv_buffer_kib: Option<u32>,
     /// Maximum half-open connections, 1 to 16777216. When the backlog is full, the oldest is evicted. Default: 4096,
-    /// or [up to 100000](sizing.md#reconnect-storms) for forwarding if `cluster.size` is `large`.
+    /// or [up to 100000](sizing.md#reconnect-storms) with `forward = true` if `cluster.size` is `large`.
     pub backlog: Option<u32>,
     /// Number of half-open connections at which SYN cookies are enabled, from 0 (always) to `backlog` (never). Default:
-    /// a quarter of `backlog`; at most 1024, except for forwarding if `cluster.size` is `large`.
+    /// a quarter of `backlog`; at most 1024, except with `forward = true` if `cluster.size` is `large`.
     pub syn_cookies_above: Option<u32>,
     /// Maximum concurrent connections, excluding TIME-WAIT, 1 to 16777216. Default: unlimited.
     pub max_connections: Option<u32>,

@@ -55,7 +55,7 @@ fn manifests_equal_those_of_the_last_release() {
         let content = content_loader::load(&config.content_roots, |_| {}).unwrap();
         let identity = config.identity(Incarnation(1), &content).unwrap();
 
-        assert_saved(&identity.config, &format!("{name}.config"));
+        assert_saved(identity.config.base(), &format!("{name}.config"));
         if config.content_roots.is_empty() {
             assert_eq!(identity.content.text(), "");
         } else {

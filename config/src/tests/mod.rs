@@ -4,6 +4,7 @@ mod groups;
 mod last_release;
 mod learners;
 mod manual;
+mod modes;
 mod names;
 mod networks;
 mod relays;

@@ -79,7 +79,7 @@ fn pool_with_invalid_backends_is_rejected() {
 
 #[test]
 fn relayed_connection_counts_twice_in_cluster_limit() {
-    let backends = backend_table("pg1", "10.0.5.11:5432", "");
+    let backends = "forward = false\n".to_owned() + &backend_table("pg1", "10.0.5.11:5432", "");
     assert!(with_relay("max_connections = 10000", &backends).is_ok());
     let message = with_relay("max_connections = 10001", &backends).unwrap_err().to_string();
     let words = ["service[0].max_connections", "10001 clients", "at most 10000", "20002"];

@@ -113,8 +113,7 @@ impl Situation<'_> {
         peers.indices().all(|peer| {
             let may_take_over =
                 self.standing.in_sync[peer.as_usize()] || self.has_log[peer.as_usize()];
-            let keeps_none =
-                peers[peer].heartbeat().is_some_and(|it| it.fields.documents.is_none());
+            let keeps_none = peers[peer].heartbeat().is_some_and(|it| it.is_from_last_release());
             !may_take_over || keeps_none || self.has_stored(peer)
         })
     }

@@ -112,6 +112,10 @@ impl Heartbeat {
         self.fields.availability.is_promoted
     }
 
+    pub(crate) fn is_from_last_release(&self) -> bool {
+        self.fields.documents.is_none()
+    }
+
     pub(crate) fn faults(&self) -> crate::fitness::Faults {
         self.fields.fitness.faults
     }

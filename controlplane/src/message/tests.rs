@@ -92,6 +92,7 @@ prop_compose! {
         (faults, masks) in any::<(u16, [(u32, u32); 6])>(),
         (routing, relays, up, down) in any::<(Option<[bool; 5]>, bool, u8, u8)>(),
         proposal in prop::option::of(any_heartbeat().prop_map(|beat| (&beat.view).into())),
+        (full_config, full_offer) in any::<(Option<[u8; 32]>, Option<[u8; 32]>)>(),
     ) -> Fields {
         let outcomes = masks.map(|(failed, passed)| contract::Outcomes { failed, passed });
         let fitness = crate::fitness::Fitness { faults: crate::fitness::Faults(faults), outcomes };
@@ -100,7 +101,7 @@ prop_compose! {
             crate::fields::RoutingState { grants, forwards, announces, attracts, awaits_lease, sessions }
         });
         let version = Version { generation, is_edit };
-        Fields { version, file, reload_failed, abandoned, restart, fitness, routing, relays, proposal, ..Fields::default() }
+        Fields { version, file, reload_failed, abandoned, restart, fitness, routing, relays, proposal, full_config, full_offer, ..Fields::default() }
     }
 }
 

@@ -154,7 +154,8 @@ impl Peers {
         message: Message<'_>,
     ) -> Option<PeerIndex> {
         match message.body {
-            Body::Heartbeat(heartbeat) => {
+            Body::Heartbeat(mut heartbeat) => {
+                self.join_digests(&mut heartbeat);
                 let is_newest = self[index].is_newest(message.seq);
                 let sender = message.from.incarnation;
                 let has_new_key =
@@ -233,9 +234,10 @@ impl Peers {
                 ManifestKind::Decisions => self.documents.decisions.own.clone(),
                 ManifestKind::ClientTrust => self.documents.client_trust.own.clone(),
             };
-            if let Some(body) =
-                manifest.as_ref().and_then(|text| fetch::chunk_response(kind, text, chunk))
-            {
+            let needs_base = self[to].heartbeat().is_some_and(Heartbeat::is_from_last_release);
+            let manifest =
+                manifest.as_ref().map(|full| if needs_base { full.base() } else { full });
+            if let Some(body) = manifest.and_then(|text| fetch::chunk_response(kind, text, chunk)) {
                 self.transmit(now_us, to, [path], body, emit);
             }
         }
@@ -278,9 +280,13 @@ impl Peers {
         now_us: u64,
         receiver: PeerIndex,
         paths: impl IntoIterator<Item = Path>,
-        body: Body<'_>,
+        mut body: Body<'_>,
         emit: &mut impl FnMut(Path, PeerIndex, &[u8]),
     ) {
+        if let Body::Heartbeat(heartbeat) = &mut body {
+            self.split_digests(heartbeat);
+        }
+
         self.seq += 1;
         let to = self.peers[receiver.as_usize()].introduced();
         let message =

@@ -3,6 +3,7 @@
 
 mod commands;
 mod detector;
+mod digests;
 pub(crate) mod documents;
 mod exchange;
 mod fetch;

@@ -7,11 +7,12 @@ use std::{
     process::ExitCode,
 };
 
+use admin::ConnMode;
 use anyhow::Context;
 use config::content_loader;
 use config::{
-    self, Encryption, IngressSettings, LinkSettings, NodeConfig, Register, content_manifest,
-    format_listeners,
+    self, Encryption, IngressSettings, LinkSettings, ModeReason, NodeConfig, Register,
+    content_manifest, format_listeners,
 };
 use engine::{
     content::Content,
@@ -75,6 +76,8 @@ struct Plan<'a> {
     admin_socket: &'a PathBuf,
     profile: &'a str,
     link_profiles: Vec<&'a str>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pool_modes: Vec<PoolMode<'a>>,
     content_roots: &'a [config::ContentRoot],
     content_files: usize,
     content_bytes: u64,
@@ -99,6 +102,7 @@ impl<'a> Plan<'a> {
             admin_socket: &config.admin_socket,
             profile: &config.profiles.lan.name,
             link_profiles: config.profiles.links.iter().map(|link| link.name.as_str()).collect(),
+            pool_modes: pool_modes(&config.cluster).collect(),
             content_roots: &config.content_roots,
             content_files: content.len(),
             content_bytes: content.size(),
@@ -109,6 +113,29 @@ impl<'a> Plan<'a> {
             client_trust: tls.client_trust,
         }
     }
+}
+
+#[derive(Serialize)]
+struct PoolMode<'a> {
+    pool: &'a str,
+    mode: ConnMode,
+    reason: String,
+}
+
+fn pool_modes(cluster: &config::Cluster) -> impl Iterator<Item = PoolMode<'_>> {
+    cluster.pools.iter().zip(&cluster.mode_reasons).map(|(pool, reason)| {
+        let (mode, value) = match (pool.forwards(), pool.is_direct()) {
+            (_, true) => (ConnMode::Direct, "\"direct\""),
+            (true, _) => (ConnMode::Forwarded, "true"),
+            _ => (ConnMode::Relayed, "false"),
+        };
+        let reason = match reason {
+            ModeReason::Explicit => format!("forward = {value}"),
+            ModeReason::Default => "the default".into(),
+            ModeReason::NeededBy(setting) => format!("{setting} needs a relay"),
+        };
+        PoolMode { pool: &pool.name, mode, reason }
+    })
 }
 
 fn commit(cluster: &config::Cluster) -> String {
@@ -196,6 +223,7 @@ fn render(config: &NodeConfig, content: &Content, tls: &TlsServices) -> String {
     line("admin", config.admin_socket.display().to_string());
     let mut text = table.render(0) + "\n";
     text.push_str(&services(config));
+    text.push_str(&pools(cluster));
     text.push_str(&certificates(tls));
     text.push_str(&format!(
         "\nmanifest  {}\ncontent   {}  (files: {}, {})\n",
@@ -279,6 +307,14 @@ fn services(config: &NodeConfig) -> String {
         table.row([format_listeners(service), service.name.clone(), description]);
     }
     table.render(0)
+}
+
+fn pools(cluster: &config::Cluster) -> String {
+    let mut table = text::Table::with_headings(&["POOL", "MODE", "REASON"]);
+    for PoolMode { pool, mode, reason } in pool_modes(cluster) {
+        table.row([pool.into(), mode.name().into(), reason]);
+    }
+    if cluster.pools.is_empty() { String::new() } else { format!("\n{}", table.render(0)) }
 }
 
 fn certificates(tls: &TlsServices) -> String {

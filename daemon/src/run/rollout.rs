@@ -205,7 +205,9 @@ fn load_for_joining(
 
 /// Checks that the peer has the same configuration and content.
 fn check_digests(config: &NodeConfig, content: &Content, peer: &PeerConfig) -> Result<(), String> {
-    if *config.manifest().digest() != peer.digests[0] {
+    // A peer of the last release announces only the base.
+    let manifest = config.manifest();
+    if ![manifest.digest(), manifest.base().digest()].contains(&&peer.digests[0]) {
         return Err("the secret or the [register] table differs".into());
     }
     if *content_manifest(content).digest() != peer.digests[1] {

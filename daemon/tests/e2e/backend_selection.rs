@@ -15,7 +15,7 @@ const PROXY: &str = "10.77.0.10";
 fn config() -> String {
     let pool = |name: &str, port: u16| {
         format!(
-            "[[cluster.pool]]\nname = \"{name}\"\n[[cluster.pool.backend]]\nname = \"one\"\n\
+            "[[cluster.pool]]\nname = \"{name}\"\nforward = false\n[[cluster.pool.backend]]\nname = \"one\"\n\
              address = \"{PROXY}:{port}\"\n"
         )
     };
@@ -125,7 +125,7 @@ fn clients_stay_queued_across_a_takeover() {
     let service = |name: &str, port: u16, queue_ms: u32| {
         format!(
             "[[cluster.service]]\nname = \"{name}\"\nkind = \"relay\"\nport = {port}\npool = \"{name}\"\n\
-             [[cluster.pool]]\nname = \"{name}\"\nmax_connections = 4\nqueue_ms = {queue_ms}\n\
+             [[cluster.pool]]\nname = \"{name}\"\nforward = false\nmax_connections = 4\nqueue_ms = {queue_ms}\n\
              backend = [{{ name = \"one\", address = \"{PROXY}:9000\" }}]\n"
         )
     };

@@ -1,6 +1,6 @@
 //! GSO segments through the kernel in both directions, for a built-in service, a relay and a forwarded connection.
 
-use crate::relay::{relay, serve};
+use crate::relay::{forward, relay, serve};
 use harness::{Lab, VIP, VIP6, wait_for};
 
 /// Node a offloads segmentation to the kernel. Node b, which takes over, segments and checksums in software.
@@ -9,8 +9,7 @@ use harness::{Lab, VIP, VIP6, wait_for};
 fn gso_segments_pass_with_and_without_tso() {
     let _alone = harness::run_alone();
     let (v4, v6) = ("10.77.0.10:9000", "[fd77::10]:9000");
-    let forwarded = (relay(9004, "swmu", &[v4]) + &relay(9006, "swmu", &[v6]))
-        .replace("[[cluster.pool]]\n", "[[cluster.pool]]\nforward = true\n");
+    let forwarded = forward(9004, "swmu", &[v4]) + &forward(9006, "swmu", &[v6]);
     let lab = Lab::up().set("LAB_EXTRA", forwarded + &relay(9000, "swmu", &[v4]));
     let profile = lab.file("b.profile.toml");
     std::fs::write(profile, "[offloads]\ntx_tcp_checksum = false")
@@ -55,8 +54,7 @@ fn connections_carry_more_than_4_gib_across_a_failover() {
     const BYTES: u64 = 4_500_000_000;
     let _alone = harness::run_alone();
     let backend = "10.77.0.10:9000";
-    let forwarded = relay(9004, "swmu", &[backend])
-        .replace("[[cluster.pool]]\n", "[[cluster.pool]]\nforward = true\n");
+    let forwarded = forward(9004, "swmu", &[backend]);
     let services = forwarded + &relay(9000, "swmu", &[backend]);
     let lab = Lab::up().with_slow_detection().set("LAB_EXTRA", services);
     let _backend = serve(&lab, backend);

@@ -7,7 +7,7 @@ use config::changes::{Effect, KEYS, declaration};
 use serde_json::Value;
 
 use crate::host::{echo_client, verify};
-use crate::relay::{relay, serve};
+use crate::relay::{forward, relay, serve};
 use crate::reload::SERVICE;
 use harness::{Client, Lab, Scenario, Signal, VIP, elapse, items, stdout_of, text, wait_for};
 
@@ -78,9 +78,8 @@ pub fn start(options: &[&str]) -> (Lab, Vec<Client>) {
 /// Starts a backend, and returns the tables of a relayed and a forwarded service.
 pub fn services(lab: &Lab) -> String {
     serve(lab, BACKEND);
-    let forward = relay(1008, "swmu", &[BACKEND])
-        .replace("[[cluster.pool]]\n", "[[cluster.pool]]\nforward = true\n");
-    relay(1007, "swmu", &[BACKEND]) + &forward
+    let forwarded = forward(1008, "swmu", &[BACKEND]);
+    relay(1007, "swmu", &[BACKEND]) + &forwarded
 }
 
 pub fn connect(lab: &Lab, with_tls: bool) -> Vec<Client> {

@@ -130,7 +130,7 @@ fn backend_events(lab: &Lab, node: &str) -> Vec<String> {
 #[test]
 fn down_backends_get_no_clients_on_either_node() {
     const POOL: &str = "[[cluster.service]]\nname = \"db\"\nkind = \"relay\"\nport = 5432\npool = \"db\"\n\
-        [[cluster.pool]]\nname = \"db\"\ncheck = \"http\"\ncheck_port = 8008\ncheck_path = \"/primary\"\n\
+        [[cluster.pool]]\nforward = false\nname = \"db\"\ncheck = \"http\"\ncheck_port = 8008\ncheck_path = \"/primary\"\n\
         check_every_ms = 200\ncheck_fall = 2\nwhen_down = \"reset\"\n\
         [[cluster.pool.backend]]\nname = \"one\"\naddress = \"10.77.0.11:9000\"\n\
         [[cluster.pool.backend]]\nname = \"two\"\naddress = \"10.77.0.12:9000\"\n";
@@ -184,7 +184,7 @@ fn down_backends_get_no_clients_on_either_node() {
 #[test]
 fn recovered_backend_uses_slow_start() {
     const POOL: &str = "[[cluster.service]]\nname = \"db\"\nkind = \"relay\"\nport = 5432\npool = \"db\"\n\
-        [[cluster.pool]]\nname = \"db\"\ncheck = \"http\"\ncheck_port = 8008\ncheck_every_ms = 200\n\
+        [[cluster.pool]]\nforward = false\nname = \"db\"\ncheck = \"http\"\ncheck_port = 8008\ncheck_every_ms = 200\n\
         check_fall = 1\nslow_start_s = 3600\n\
         [[cluster.pool.backend]]\nname = \"one\"\naddress = \"10.77.0.11:9000\"\n\
         [[cluster.pool.backend]]\nname = \"two\"\naddress = \"10.77.0.12:9000\"\n";
@@ -208,13 +208,13 @@ fn recovered_backend_uses_slow_start() {
 #[test]
 fn reloading_health_checks_keeps_connections_open() {
     const POOL: &str = "[[cluster.service]]\nname = \"db\"\nkind = \"relay\"\nport = 5432\npool = \"db\"\n\
-        [[cluster.pool]]\nname = \"db\"\n\
+        [[cluster.pool]]\nforward = false\nname = \"db\"\n\
         [[cluster.pool.backend]]\nname = \"one\"\naddress = \"10.77.0.11:9000\"\n\
         [[cluster.pool.backend]]\nname = \"two\"\naddress = \"10.77.0.12:9000\"\n";
     const HTTP: &str = "check = \"http\"\ncheck_port = 8008\ncheck_every_ms = 200\n";
     let (lab, one, two) = start(POOL);
     let change = |from: &str, to: &str| {
-        let pool = |keys| format!("[[cluster.pool]]\nname = \"db\"\n{keys}");
+        let pool = |keys| format!("[[cluster.pool]]\nforward = false\nname = \"db\"\n{keys}");
         for node in ["a", "b"] {
             let path = lab.file(&format!("{node}.toml"));
             let text = std::fs::read_to_string(&path).expect("cannot read the configuration file");

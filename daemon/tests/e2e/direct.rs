@@ -4,7 +4,7 @@ use std::io::{Read as _, Write as _};
 use std::net::{IpAddr, Ipv6Addr, Shutdown, TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
-use crate::relay::relay;
+use crate::relay::with_mode;
 use crate::takeover::paired;
 use harness::{Lab, VIP, VIP6, wait_for};
 
@@ -83,9 +83,8 @@ fn upload(mut stream: TcpStream) -> Duration {
 
 /// Returns the configuration that forwards `port` of `vip` to a backend that also holds that address.
 fn direct(port: u16, vip: &str, backend: &str) -> String {
-    relay(port, "swmu", &[backend])
+    with_mode(port, "swmu", &[backend], "forward = 'direct'")
         .replace("kind =", &format!("vip = \"{vip}\"\nkind ="))
-        .replace("[[cluster.pool]]\n", "[[cluster.pool]]\nforward = \"direct\"\n")
 }
 
 #[test]

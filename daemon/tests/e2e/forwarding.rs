@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::relay::{relay, serve};
+use crate::relay::{forward, serve};
 use harness::{Lab, VIP, count, wait_for};
 
 const BACKEND: &str = "10.77.0.10:9000";
@@ -23,8 +23,7 @@ fn backend_counters(lab: &Lab, node: &str) -> [u64; 3] {
 
 #[test]
 fn forwarded_connections_are_visible_on_both_nodes() {
-    let table = relay(5432, "swmu", &[BACKEND])
-        .replace("[[cluster.pool]]\n", "[[cluster.pool]]\nforward = true\n")
+    let table = forward(5432, "swmu", &[BACKEND])
         .replace("kind = \"relay\"\n", "kind = \"relay\"\nlog_connections = true\n");
     let lab = Lab::up().set("LAB_EXTRA", table);
     let seen = serve(&lab, BACKEND);

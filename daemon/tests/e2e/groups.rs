@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 
 use serde_json::Value;
 
-use crate::relay::{relay, serve};
+use crate::relay::{forward, relay, serve};
 use crate::reload::{SERVICE, append_config, reload};
 use crate::switchover::run_command;
 use harness::{Lab, Scenario, count, elapse, wait_for};
@@ -15,9 +15,8 @@ const NODES: [&str; 4] = ["a", "b", "c", "d"];
 
 /// Returns the configuration for a relay on port 1007 and for forwarding on port 1008.
 fn relays() -> String {
-    let forward = relay(1008, "swmu", &[BACKEND])
-        .replace("[[cluster.pool]]\n", "[[cluster.pool]]\nforward = true\n");
-    relay(1007, "swmu", &[BACKEND]) + &forward
+    let forwarded = forward(1008, "swmu", &[BACKEND]);
+    relay(1007, "swmu", &[BACKEND]) + &forwarded
 }
 
 fn lab(arguments: &str) -> Lab {

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use crate::{direct, relay::relay};
+use crate::{direct, relay::forward};
 use harness::{Client, Lab, RATE, VIP, VIP6, in_namespace, wait_for};
 
 /// The namespace of the remote clients, and the router's interface toward them.
@@ -164,8 +164,7 @@ fn downloads_survive_an_mtu_black_hole() {
 #[test]
 fn icmp_errors_reach_backends_of_forwarded_connections() {
     let tables =
-        relay(9004, "swmu", &["10.77.0.20:9000"]) + &relay(9006, "swmu", &["[fd77::20]:9000"]);
-    let tables = tables.replace("[[cluster.pool]]\n", "[[cluster.pool]]\nforward = true\n");
+        forward(9004, "swmu", &["10.77.0.20:9000"]) + &forward(9006, "swmu", &["[fd77::20]:9000"]);
     let lab = Lab::up_with(&["--backend"])
         .set("LAB_EXTRA", tables)
         .set("LAB_GATEWAY", "\"10.77.0.10\", \"fd77::10\"");

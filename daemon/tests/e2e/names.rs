@@ -94,7 +94,7 @@ fn dns_backends_change_without_affecting_clients() {
         .expect("cannot make the wrapper script executable");
     let extra = format!(
         "[[cluster.service]]\nname = \"web-relay\"\nkind = \"relay\"\nport = {PORT}\npool = \"web\"\n\
-         [[cluster.pool]]\nname = \"web\"\n[[cluster.pool.backend]]\nname = \"web\"\n\
+         [[cluster.pool]]\nname = \"web\"\nforward = false\n[[cluster.pool.backend]]\nname = \"web\"\n\
          address = \"web.example.org:9000\"\nservers = 4\n"
     );
     let lab = lab

@@ -27,7 +27,7 @@ fn command_runs_without_privileges_and_decides_the_health() {
     let _backend = Backend::echo(&lab, "backend", 9000);
     let lab = lab.serving(
         "[[cluster.service]]\nname = 'db'\nkind = 'relay'\nport = 1000\npool = 'db'\n\
-         [[cluster.pool]]\nname = 'db'\ncheck = 'command'\ncheck_command = 'probe'\ncheck_every_ms = 200\n\
+         [[cluster.pool]]\nname = 'db'\nforward = false\ncheck = 'command'\ncheck_command = 'probe'\ncheck_every_ms = 200\n\
          check_timeout_ms = 4000\ncheck_fall = 1\nbackend = [{ name = 'x', address = '10.77.0.20:9000', check_port = 8008 }]\n",
     );
     assert!(

@@ -20,13 +20,23 @@ const DOWN: &str = "10.77.0.10:9001";
 
 /// Returns the configuration that relays `port` of the VIP to `addresses`.
 pub fn relay(port: u16, rule: &str, addresses: &[&str]) -> String {
+    with_mode(port, rule, addresses, "forward = false")
+}
+
+/// Like [`relay`], but the pool forwards.
+pub fn forward(port: u16, rule: &str, addresses: &[&str]) -> String {
+    with_mode(port, rule, addresses, "forward = true")
+}
+
+/// Like [`relay`], but with `mode` as the pool's line with the `forward` key.
+pub fn with_mode(port: u16, rule: &str, addresses: &[&str], mode: &str) -> String {
     let backend = |(index, address): (usize, &&str)| {
         format!("[[cluster.pool.backend]]\nname = \"server-{index}\"\naddress = \"{address}\"\n")
     };
     let backends: String = addresses.iter().enumerate().map(backend).collect();
     format!(
         "[[cluster.service]]\nname = \"relay-{port}\"\nkind = \"relay\"\ncommit = \"{rule}\"\n\
-         port = {port}\npool = \"{port}\"\n[[cluster.pool]]\nname = \"{port}\"\n{backends}"
+         port = {port}\npool = \"{port}\"\n[[cluster.pool]]\nname = \"{port}\"\n{mode}\n{backends}"
     )
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::relay::{relay, serve};
+use crate::relay::{relay, serve, with_mode};
 use harness::{Lab, VIP, wait_for};
 
 const FIRST: &str = "10.77.0.10:9000";
@@ -71,8 +71,8 @@ fn command_fails_while_no_backup_can_confirm_it() {
 }
 
 fn stay_under_control(forward: bool) {
-    let table = relay(5432, "swmu", &[FIRST])
-        .replace("[[cluster.pool]]\n", &format!("[[cluster.pool]]\nforward = {forward}\n{CHECK}"))
+    let table = with_mode(5432, "swmu", &[FIRST], &format!("forward = {forward}"))
+        .replace("[[cluster.pool]]\n", &format!("[[cluster.pool]]\n{CHECK}"))
         .replace("kind = \"relay\"\n", "kind = \"relay\"\nlog_connections = true\n");
     let lab = Lab::up().with_slow_detection().set("LAB_EXTRA", table);
     let _backends = [FIRST, SECOND].map(|address| serve(&lab, address));

@@ -3,6 +3,7 @@
 //! Only the suite `upgrades` provides the other builds to ignored tests, so their paths must contain `upgrade`.
 
 mod check;
+mod modes;
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{TcpListener, TcpStream};
@@ -16,7 +17,7 @@ use crate::client_address::{
     FORWARDED, RELAYED, RETURN_ROUTE, connect_all, services, survive, transparent,
 };
 use crate::groups::{assert_all_groups_respond, groups_at, wait_for_roles};
-use crate::relay::relay;
+use crate::relay::{forward, relay};
 use crate::replay::{TIMEOUT, accept, expect};
 use crate::switchover::in_sync;
 use crate::takeover::{paired, serving, survives, survives_in};
@@ -112,10 +113,12 @@ fn upgrade_and_roll_back(options: &[&str], order: &[&str]) {
     const PLAIN_RELAYED: u16 = 1002;
     const PLAIN_FORWARDED: u16 = 1003;
     const TLS: u16 = 1004;
+    const KEYLESS: u16 = 1005;
     let tables = transparent()
         + &services(PLAIN_RELAYED, ":9001", "", "")
         + &services(PLAIN_FORWARDED, ":9001", "", "forward = true")
-        + &services(TLS, ":9001", Service::TLS, "");
+        + &services(TLS, ":9001", Service::TLS, "").replace("forward = false\n", "")
+        + &services(KEYLESS, ":9001", "", "").replace("forward = false\n", "");
 
     let lab = Lab::up_with(&[&["--backend", "--tls"], options].concat());
     let tables = tables.replace("$LAB_DIR/", lab.file("").to_str().unwrap());
@@ -134,7 +137,9 @@ fn upgrade_and_roll_back(options: &[&str], order: &[&str]) {
     let _tunnel = Backend::start(lab, "tunnel", "client", TLS, &tunnel);
     let connect = || {
         let mut connections = connect_all(&site, &[RELAYED, FORWARDED]);
-        for (address, port) in [(VIP, PLAIN_RELAYED), (VIP, PLAIN_FORWARDED), ("127.0.0.1", TLS)] {
+        for (address, port) in
+            [(VIP, PLAIN_RELAYED), (VIP, PLAIN_FORWARDED), (VIP, KEYLESS), ("127.0.0.1", TLS)]
+        {
             connections.push(site.connect("client", address, port, VIP));
         }
         connections
@@ -223,8 +228,7 @@ fn keep_plain_tls_and_standby_connections(restart: impl Fn(&Lab, &[(&str, &str)]
     let tables = relay(8080, "swmu", &BACKENDS[..1])
         + &standby(8081, &BACKENDS[1..3])
         + &standby(8082, &BACKENDS[3..5])
-        + &relay(8083, "swmu", &BACKENDS[5..])
-            .replace("[[cluster.pool]]\n", "[[cluster.pool]]\nforward = true\n");
+        + &forward(8083, "swmu", &BACKENDS[5..]);
     let settings = [("LAB_EXTRA", tables.as_str()), SLOW_DETECTION];
     let lab = Lab::up_with(&["--tls"]).with_binary(&build("last-release"));
     let listeners = BACKENDS.map(|address| lab.as_client(|| TcpListener::bind(address).unwrap()));

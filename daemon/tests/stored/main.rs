@@ -76,12 +76,9 @@ const CLUSTER_OF_INIT: [&str; 4] = [
 
 #[test]
 fn host_files_of_init_open() {
-    for (release, detection_timeout_ms, mode) in [
-        ("0.4.0", 500, PoolMode::Relay),
-        ("0.5.0", 500, PoolMode::Forward),
-        ("0.6.0", 300, PoolMode::Forward),
-        ("0.7.0", 300, PoolMode::Forward),
-    ] {
+    for (release, detection_timeout_ms) in
+        [("0.4.0", 500), ("0.5.0", 500), ("0.6.0", 300), ("0.7.0", 300)]
+    {
         let first = load(&format!("{release}/host.toml"));
         assert_eq!(describe_machines(&first), ["node a at 192.0.2.11", "peer b at 192.0.2.12"]);
         assert_eq!(
@@ -99,7 +96,7 @@ fn host_files_of_init_open() {
         for config in [first, joined] {
             assert_eq!(describe_cluster(&config), CLUSTER_OF_INIT, "{release}");
             assert_eq!(config.cluster.detection_timeout_ms, detection_timeout_ms, "{release}");
-            assert_eq!(config.cluster.pools[0].mode, mode, "{release}");
+            assert_eq!(config.cluster.pools[0].mode, PoolMode::Forward, "{release}");
         }
     }
 }

@@ -124,7 +124,8 @@ impl Drop for Backend {
     }
 }
 
-/// A relay service and its pool, which have the same name. It is displayed as TOML.
+/// A relay service and its pool, which have the same name. It is displayed as TOML. The pool relays unless
+/// it is given a `forward` key.
 pub struct Service {
     service: String,
     pool: String,
@@ -166,6 +167,8 @@ impl Service {
 impl fmt::Display for Service {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Service { service, pool, backends } = self;
-        write!(out, "[[cluster.service]]\n{service}\n[[cluster.pool]]\n{pool}\n{backends}")
+        let has_mode = pool.lines().any(|line| line.starts_with("forward ="));
+        let mode = if has_mode { "" } else { "forward = false\n" };
+        write!(out, "[[cluster.service]]\n{service}\n[[cluster.pool]]\n{pool}\n{mode}{backends}")
     }
 }

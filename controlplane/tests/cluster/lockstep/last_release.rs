@@ -106,6 +106,37 @@ fn heartbeat_has_field_4_with_the_value_3() {
     assert!(tagged_fields(&current_heartbeat()).contains(&(4, vec![3])));
 }
 
+/// Returns a manifest that the last release cannot tell from that of [`identity`].
+fn extended() -> Manifest {
+    identity("a", 1).config.extended("resolved.pool[web].forward = true\n")
+}
+
+#[test]
+fn nodes_that_differ_only_beyond_the_base_manifest_do_not_pair() {
+    let mut pair = World::serving_alone();
+    pair.start_as(1, Identity { config: extended(), ..identity("b", 2) });
+    pair.run_ms(500);
+
+    assert_eq!(pair.roles(), (OPEN, Role::Spare));
+    assert_eq!(pair.status(1).refusals[0].diff, "- resolved.pool[web].forward = true\n");
+}
+
+#[test]
+fn reload_can_change_only_what_is_beyond_the_base_manifest() {
+    let mut pair = World::formed_pair();
+    for config in [extended(), identity("a", 1).config] {
+        let offer = Offer::new(config, identity("a", 1).content);
+        pair.reload(0, offer.clone());
+        pair.run_ms(100);
+        assert_ne!(pair.directive(0).settings, offer.number(), "node b lacks the change");
+
+        pair.reload(1, offer.clone());
+        pair.run_ms(100);
+        assert_eq!([0, 1].map(|side| pair.directive(side).settings), [offer.number(); 2]);
+        assert_eq!(pair.roles(), (CONFIRMED, Role::Backup));
+    }
+}
+
 /// The ways in which the heartbeats of releases before 0.7.0 differ.
 #[derive(Debug, Clone, Copy)]
 enum Age {

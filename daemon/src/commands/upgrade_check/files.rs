@@ -15,9 +15,9 @@ use anyhow::{Context, ensure};
 use clap::Parser;
 use config::{NodeConfig, changes::Effect, content_loader, content_manifest};
 use contract::credential::HIDDEN;
-use controlplane::manifest::{difference, hide_credentials};
+use controlplane::manifest::{RESOLVED, difference, hide_credentials};
 
-use super::{Findings, Release, RunningNode};
+use super::{Findings, Release, RunningNode, release::LAST_LOG};
 use crate::{certificates::TlsServices, cli};
 
 /// Adds the findings about `file`, which defaults to the one that the node was started with. Returns the file's
@@ -44,7 +44,12 @@ pub fn examine(
         other.binary.as_ref().map_or(own_manifest, |binary| manifest_from(binary, &file));
 
     match (running_manifest(process, &file), other_manifest) {
-        (Ok(running), Ok(other)) => findings.obstacles.extend(mismatch(&running, &other)),
+        (Ok(running), Ok(theirs))
+            if [node.status.versions, other.versions].iter().any(|it| it.log == LAST_LOG) =>
+        {
+            findings.obstacles.extend(mismatch(&base_of(&running), &base_of(&theirs)));
+        }
+        (Ok(running), Ok(theirs)) => findings.obstacles.extend(mismatch(&running, &theirs)),
         (_, Err(error)) => {
             findings.obstacles.push(format!("it rejects {}:\n{error:#}", file.display()));
         }
@@ -88,6 +93,11 @@ fn manifest_from(binary: &Path, file: &Path) -> anyhow::Result<String> {
     // The exit code also reports expired certificates, which do not prevent a start.
     ensure!(!output.stdout.is_empty(), "{}", String::from_utf8_lossy(&output.stderr).trim_end());
     Ok(String::from_utf8_lossy(&output.stdout).into())
+}
+
+/// Returns the lines that nodes compare with the last release.
+fn base_of(manifest: &str) -> String {
+    manifest.split_inclusive('\n').filter(|line| !line.starts_with(RESOLVED)).collect()
 }
 
 fn mismatch(running: &str, other: &str) -> Option<String> {

@@ -19,7 +19,7 @@ const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// The only earlier series with which this one exchanges state. `LAST_RELEASE` in `scripts/release.sh` belongs to it.
 const LAST_SERIES: Series = Series { major: 0, minor: 7 };
 /// The log version of that series.
-const LAST_LOG: u16 = 7;
+pub const LAST_LOG: u16 = 7;
 
 /// The release that is compared with the running node.
 pub struct Release {
