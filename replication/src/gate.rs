@@ -102,10 +102,11 @@ impl<P> Gate<P> {
     /// Passes the releasable packets in `queue` to `send` in FIFO order: those with an LSN up to `confirmed`, or all of
     /// them if the gate is open. Returns the number of packets released.
     pub fn release(&mut self, queue: GateQueue, confirmed: Lsn, mut send: impl FnMut(P)) -> usize {
+        let needs_confirmation = self.needs_confirmation();
         let Queue { waiting, last_released } = &mut self.queues[queue.index()];
         let before = waiting.len();
         while let Some((lsn, _)) = waiting.front() {
-            if self.mode == GateMode::Confirmed && self.waits && *lsn > confirmed {
+            if needs_confirmation && *lsn > confirmed {
                 break;
             }
             if let Some((lsn, packet)) = waiting.pop_front() {
@@ -116,6 +117,12 @@ impl<P> Gate<P> {
         let released = before - waiting.len();
         self.counters.released += released as u64;
         released
+    }
+
+    /// Returns whether packets are released only once their LSN has been confirmed.
+    #[must_use]
+    pub fn needs_confirmation(&self) -> bool {
+        self.mode == GateMode::Confirmed && self.waits
     }
 
     #[must_use]

@@ -83,6 +83,21 @@ counters! {
     /// All event counts since the shard was created, including the fields of [`Counters`]. Snapshots store the fields
     /// below by name, so adding one is compatible.
     Stats: Counters {
+        /// Relays that became forwarded connections when their backends accepted them (late binding).
+        late_bound,
+        /// Clients of a forwarding pool that remained relayed, because the backend is direct or has another IP version.
+        unbound_addresses,
+        /// Clients of a forwarding pool that remained relayed, because their first bytes or their FIN had to be
+        /// acknowledged before a backend accepted them.
+        unbound_acknowledged,
+        /// Clients of a forwarding pool that remained relayed, because the backend declined SACK, timestamps or ECN.
+        unbound_options,
+        /// Clients of a forwarding pool that remained relayed, because the backend's MSS is smaller than the node's.
+        unbound_mss,
+        /// Clients of a forwarding pool that remained relayed, because the backend's first window was too small.
+        unbound_window,
+        /// Clients of a forwarding pool that remained relayed, because the table or the step's packet budget was full.
+        unbound_capacity,
         /// Turns in which a connection continued work that had exceeded the budget of a step.
         deferred_turns,
         /// TLS sessions that the client ended with a FIN but no `close_notify`, so that their data may be incomplete.

@@ -43,9 +43,19 @@
 #define UNREAD 0x01ULL
 #define CLOSING 0x14ULL
 #define MIRRORED 0x40ULL
+// Any record may have this mark, and then has offsets.
+#define LATE_BOUND 0x80ULL
+#define OFFSETS_PER_BLOCK 4
 // No PROXY header is longer than this.
 #define HEADER_SPACE 256
 #define QUADRANTS 0xc0000000c0000000ULL
+
+// The words of a TCP header, and the first word of each option as Linux, BSD and Windows align it.
+#define TCP_WORDS 5
+#define MAX_TCP_WORDS 15
+#define TIMESTAMPS_WORDS 3
+#define ALIGNED_TIMESTAMPS 0x0101080a
+#define ALIGNED_SACK 0x01010500
 
 #define READ_ONCE(field) (*(volatile typeof(field) *)&(field))
 
@@ -78,6 +88,24 @@ struct record {
     union flow flows[2];
     // The upper half is the sequence number of the client's first byte.
     __u64 marks;
+};
+
+// dataplane/engine/src/wire/offsets.rs describes the fields. Each array has the client's value first.
+struct offsets {
+    __u32 seq[2], clock[2], last_clock[2], handshake_ms;
+    __u8 sender_scale[2], receiver_scale[2];
+};
+
+// The translated TCP header of a late-bound connection's packet.
+struct header {
+    __be32 words[MAX_TCP_WORDS];
+    // The value to add to the checksum.
+    __u64 difference;
+};
+
+// The sequence and acknowledgment numbers of a packet, as the client's side has them.
+struct numbers {
+    __u32 seq, ack;
 };
 
 struct packet {
@@ -306,6 +334,80 @@ static __always_inline long write_ip(struct __sk_buff *skb, struct packet *packe
     return bpf_skb_store_bytes(skb, ETH_HLEN, ip, sizeof(*ip), BPF_F_RECOMPUTE_CSUM);
 }
 
+// Returns the length of a packet's TCP header with bounds that the verifier knows, or 0.
+static __always_inline __u64 header_len(const struct packet *packet)
+{
+    __u64 len = packet->tcp.doff * 4;
+
+    asm volatile("" : "+r"(len));
+    return len >= 4 * TCP_WORDS && len <= 4 * MAX_TCP_WORDS ? len : 0;
+}
+
+static __always_inline void replace(struct header *header, const int at, __u32 value)
+{
+    __be32 word = bpf_htonl(value);
+
+    header->difference += (__u64)~header->words[at] + word;
+    header->words[at] = word;
+}
+
+static __always_inline void add(struct header *header, const int at, __u32 offset)
+{
+    replace(header, at, bpf_ntohl(header->words[at]) + offset);
+}
+
+// Translates the options from word `first` on, if they are nothing or a SACK option.
+static __always_inline bool shift_sack(struct header *header, const int first, __u32 words, __u32 offset)
+{
+    __u32 edges = words - first - 1;
+
+    if (words == first)
+        return true;
+    if (edges % 2 || header->words[first] != bpf_htonl(ALIGNED_SACK | (2 + 4 * edges)))
+        return false;
+#pragma unroll
+    for (int at = first + 1; at < MAX_TCP_WORDS; at++)
+        if (at < words)
+            add(header, at, offset);
+    return true;
+}
+
+// Computes the header that the other side expects from `side`. The node translates unusual options itself.
+static __always_inline bool shift(struct __sk_buff *skb, const struct packet *packet, const struct offsets *offsets,
+                                  const int side, struct header *header)
+{
+    __u64 len = header_len(packet);
+
+    *header = (struct header){};
+    if (!len || bpf_skb_load_bytes(skb, ETH_HLEN + packet->ip_len, header->words, len))
+        return false;
+
+    __u32 control = bpf_ntohl(header->words[3]);
+    __u32 window = (control & 0xffff) << (offsets->sender_scale[side] & 15) >> (offsets->receiver_scale[side] & 15);
+
+    add(header, 1, offsets->seq[side]);
+    add(header, 2, -offsets->seq[!side]);
+    replace(header, 3, (control & 0xffff0000) | (window < 0xffff ? window : 0xffff));
+    if (len < 4 * (TCP_WORDS + TIMESTAMPS_WORDS) || header->words[TCP_WORDS] != bpf_htonl(ALIGNED_TIMESTAMPS))
+        return shift_sack(header, TCP_WORDS, len / 4, -offsets->seq[!side]);
+
+    __u32 echo = bpf_ntohl(header->words[TCP_WORDS + 2]) - offsets->clock[!side], last = offsets->last_clock[!side];
+
+    add(header, TCP_WORDS + 1, offsets->clock[side]);
+    replace(header, TCP_WORDS + 2, last - echo <= offsets->handshake_ms ? last : echo);
+    return shift_sack(header, TCP_WORDS + TIMESTAMPS_WORDS, len / 4, -offsets->seq[!side]);
+}
+
+// Writes a translated header, and updates its checksum. Returns 0 on success.
+static __always_inline long write_header(struct __sk_buff *skb, const struct packet *packet, const struct header *header)
+{
+    __u32 tcp = ETH_HLEN + packet->ip_len;
+    __u64 len = header_len(packet), sum = (header->difference & 0xffffffff) + (header->difference >> 32);
+
+    return !len || bpf_skb_store_bytes(skb, tcp, header->words, len, 0) ||
+           bpf_l4_csum_replace(skb, tcp + offsetof(struct tcphdr, check), 0, (__u32)(sum + (sum >> 32)), 0);
+}
+
 // Replaces a packet's flow. The TCP checksum is updated incrementally, so a corrupted packet stays corrupted.
 static __always_inline long translate(struct __sk_buff *skb, struct packet *packet, union flow *flow)
 {
@@ -335,11 +437,12 @@ static __always_inline __u32 look_up(const struct control *control, __u64 hash)
 
 // Records a segment's numbers if it continues the stream. The tracker must see any other segment: it may be a probe,
 // overlap the PROXY header, or acknowledge data that took the normal path.
-static __always_inline bool advance(struct record *record, const int side, const struct packet *packet)
+static __always_inline bool advance(struct record *record, const int side, const struct packet *packet,
+                                    struct numbers numbers)
 {
     union progress sender = {.word = READ_ONCE(record->progress[side].word)};
     union progress receiver = {.word = READ_ONCE(record->progress[!side].word)};
-    __u32 seq = bpf_ntohl(packet->tcp.seq), ack = bpf_ntohl(packet->tcp.ack_seq), end = seq + packet->payload_len;
+    __u32 seq = numbers.seq, ack = numbers.ack, end = seq + packet->payload_len;
 
     if (seq - receiver.acked >= MAX_AHEAD || ack - sender.acked > receiver.sent - sender.acked ||
         ack - READ_ONCE(record->counted[side]) >= MAX_AHEAD)
@@ -353,10 +456,11 @@ static __always_inline bool advance(struct record *record, const int side, const
 
 // Replaces `advance` in routed mode, where a node sees only some packets and cannot validate their numbers. It leaves
 // the latest ones for the tracker, which must itself see a close, a forged PROXY header, and one packet in each GiB.
-static __always_inline bool sample(struct record *record, const int side, const struct packet *packet)
+static __always_inline bool sample(struct record *record, const int side, const struct packet *packet,
+                                   struct numbers numbers)
 {
-    __u32 seq = bpf_ntohl(packet->tcp.seq), first_byte = READ_ONCE(record->marks) >> 32;
-    union progress latest = {.acked = bpf_ntohl(packet->tcp.ack_seq), .sent = seq + packet->payload_len};
+    __u32 seq = numbers.seq, first_byte = READ_ONCE(record->marks) >> 32;
+    union progress latest = {.acked = numbers.ack, .sent = seq + packet->payload_len};
 
     if (packet->tcp.fin)
         __sync_fetch_and_or(&record->marks, CLOSING << side);
@@ -376,10 +480,21 @@ static __always_inline bool sample(struct record *record, const int side, const 
     return !((previous ^ latest.word) & QUADRANTS);
 }
 
-// Decides whether to forward a packet from one side of a record, and finds its new flow and its route.
-static __always_inline bool accept(struct __sk_buff *skb, const struct packet *packet, struct record *record,
-                                   const int side, union flow *flow, struct bpf_fib_lookup *next)
+// Returns the offsets of the record in block `index`.
+static __always_inline const struct offsets *offsets_of(const struct control *control, __u32 index)
 {
+    const struct offsets *all = block(1 + control->records + control->buckets + (index - 1) / OFFSETS_PER_BLOCK);
+
+    return all ? &all[(index - 1) % OFFSETS_PER_BLOCK] : NULL;
+}
+
+// Decides whether to forward a packet from one side of a record, and finds its new flow and its route. With
+// `offsets`, it also finds the new header.
+static __always_inline bool accept(struct __sk_buff *skb, const struct packet *packet, struct record *record,
+                                   const struct offsets *offsets, const int side, union flow *flow,
+                                   struct header *header, struct bpf_fib_lookup *next)
+{
+    struct numbers numbers = {bpf_ntohl(packet->tcp.seq), bpf_ntohl(packet->tcp.ack_seq)};
     __u32 difference = 0;
 
 #pragma unroll
@@ -389,7 +504,11 @@ static __always_inline bool accept(struct __sk_buff *skb, const struct packet *p
     bool is_mirrored = record->marks & MIRRORED;
     if (difference || (packet->tcp.fin && !is_mirrored) || !route(skb, packet, flow, next, is_mirrored))
         return false;
-    if (is_mirrored ? !sample(record, side, packet) : !advance(record, side, packet))
+    if (offsets && !shift(skb, packet, offsets, side, header))
+        return false;
+    if (offsets && side)
+        numbers = (struct numbers){bpf_ntohl(header->words[1]), bpf_ntohl(header->words[2])};
+    if (is_mirrored ? !sample(record, side, packet, numbers) : !advance(record, side, packet, numbers))
         return false;
     __sync_fetch_and_add(&record->packets, 1);
     __sync_fetch_and_add(&record->bytes, skb->len);
@@ -397,23 +516,31 @@ static __always_inline bool accept(struct __sk_buff *skb, const struct packet *p
 }
 
 // Forwards a packet of an offloaded connection.
-static __always_inline int forward(struct __sk_buff *skb, struct packet *packet, __u32 position)
+static __always_inline int forward(struct __sk_buff *skb, struct packet *packet, const struct control *control,
+                                   __u32 position)
 {
     struct record *record = block(position / 2);
+    const struct offsets *offsets = NULL;
     struct bpf_fib_lookup next = {};
+    struct header header;
     union flow flow = {};
     bool is_accepted = false;
 
     if (!record || !packet->tcp.ack || packet->tcp.rst || packet->hop_limit <= FORWARDING_HOPS)
         return NORMAL_PATH;
-    if (__sync_fetch_and_add(&record->state, USER) & LIVE)
-        is_accepted = position % 2 ? accept(skb, packet, record, 1, &flow, &next)
-                                   : accept(skb, packet, record, 0, &flow, &next);
+    if (__sync_fetch_and_add(&record->state, USER) & LIVE) {
+        if (READ_ONCE(record->marks) & LATE_BOUND)
+            offsets = offsets_of(control, position / 2);
+        is_accepted = position % 2 ? accept(skb, packet, record, offsets, 1, &flow, &header, &next)
+                                   : accept(skb, packet, record, offsets, 0, &flow, &header, &next);
+    }
     // Only an atomic instruction whose result is used is a memory barrier.
     __u64 state = __sync_fetch_and_add(&record->state, -USER);
 
     if (!is_accepted || !(state & LIVE))
         return NORMAL_PATH;
+    if (offsets && write_header(skb, packet, &header))
+        return TC_ACT_SHOT;
     return translate(skb, packet, &flow) ? TC_ACT_SHOT : send(&next);
 }
 
@@ -484,7 +611,7 @@ int from_lan(struct __sk_buff *skb)
     }
 
     __u32 position = look_up(control, hash);
-    int action = position ? forward(skb, &packet, position) : NORMAL_PATH;
+    int action = position ? forward(skb, &packet, control, position) : NORMAL_PATH;
 
     return action == NORMAL_PATH ? deliver(skb, &packet, hash) : action;
 }

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use engine::addr::{Endpoint, Flow};
 use engine::seq::SeqNumber;
 use engine::wire::checksum::checksum;
+use engine::wire::offsets::Offsets;
 use fastpath::{Hook, Program};
 use host::Plan;
 use nix::net::if_::if_nametoindex;
@@ -89,7 +90,8 @@ struct Segment {
     ack: u32,
     flags: u8,
     hop_limit: u8,
-    option_words: u8,
+    window: u16,
+    options: Vec<u8>,
     payload: Vec<u8>,
 }
 
@@ -101,7 +103,8 @@ impl Segment {
             ack: 0,
             flags,
             hop_limit: 64,
-            option_words: 0,
+            window: 256,
+            options: Vec::new(),
             payload: vec![7; 10],
         }
     }
@@ -110,8 +113,10 @@ impl Segment {
         let Flow { local, remote } = self.flow;
         let mut tcp = [remote.port.to_be_bytes(), local.port.to_be_bytes()].concat();
         tcp.extend([self.seq, self.ack].map(u32::to_be_bytes).as_flattened());
-        tcp.extend([(5 + self.option_words) << 4, self.flags, 1, 0, 0, 0, 0, 0]);
-        tcp.extend(vec![1; 4 * usize::from(self.option_words)]);
+        tcp.extend([(5 + self.options.len() as u8 / 4) << 4, self.flags]);
+        tcp.extend(self.window.to_be_bytes());
+        tcp.extend([0; 4]);
+        tcp.extend(&self.options);
         tcp.extend(&self.payload);
         let (is_ipv4, len) = (local.addr.is_ipv4(), tcp.len() as u16);
         let addresses = [remote, local]
@@ -149,10 +154,11 @@ fn redirected(program: &Program, hook: Hook, frame: &[u8]) -> Option<Vec<u8>> {
 
 fn offload(program: &Program, id: u32, flows: [Flow; 2]) {
     let progress = Progress { acked: SeqNumber(0), sent: SeqNumber(0) };
-    Partition::new(program.cache(), 0, 1)
-        .record(id)
-        .unwrap()
-        .insert(flows.each_ref(), [progress; 2]);
+    Partition::new(program.cache(), 0, 1).record(id).unwrap().insert(
+        flows.each_ref(),
+        None,
+        [progress; 2],
+    );
 }
 
 /// Returns a number that is usually `usual`, and otherwise near it or near a limit of the largest window.
@@ -164,13 +170,41 @@ fn near(random: &mut Random, usual: SeqNumber) -> u32 {
         .wrapping_add_signed(random.pick(&[0, 0, 0, 0, 0, -1, 1, -1000, 1000]))
 }
 
+fn random_offsets(random: &mut Random) -> Offsets {
+    let offsets = Offsets::from_words([(); 4].map(|()| random.bits()));
+    Offsets { handshake_ms: 1000, ..offsets }
+}
+
+/// Returns timestamps, SACK blocks, both or neither, and sometimes padding. The echo is often near `echo`.
+fn random_options(random: &mut Random, echo: u32) -> Vec<u8> {
+    let mut options = Vec::new();
+    if !random.one_in(3) {
+        options.extend([1, 1, 8, 10]);
+        options.extend((random.bits() as u32).to_be_bytes());
+        options
+            .extend(near(random, SeqNumber(echo)).wrapping_sub(random.pick(&[0, 1])).to_be_bytes());
+    }
+    if random.one_in(2) {
+        let blocks = random.below(if options.is_empty() { 5 } else { 4 }) as u8;
+        options.extend([1, 1, 5, 2 + 8 * blocks]);
+        options.extend((0..8 * blocks).map(|_| random.bits() as u8));
+    }
+    if random.one_in(10) {
+        options.resize(random.pick(&[4, 12, 40]), 1);
+    }
+    options
+}
+
 #[test]
 #[ignore = "needs root"]
 fn program_agrees_with_the_model() {
     let (program, model) = (load(|| 0), Arc::new(FlowCache::private(RECORDS as usize, keys())));
     model.renew_lease(FOREVER_NS);
     let tables = [program.cache(), &model].map(|cache| Partition::new(cache, 0, 1));
-    let (random, mut forwarded) = (&mut Random(2), 0);
+    let random = &mut Random(2);
+    let mut offsets = [None; RECORDS as usize];
+    // The packets that were forwarded without offsets, and with them.
+    let mut forwarded = [0; 2];
     for round in 0..100_000 {
         let id = random.below(RECORDS.into()) as u32;
         let (client, backend) = if id.is_multiple_of(2) {
@@ -187,12 +221,18 @@ fn program_agrees_with_the_model() {
                 [Progress { acked: first, sent: second }, Progress { acked: second, sent: first }];
             let inserts = !random.one_in(5);
             let first_byte = second + random.pick(&[0, 100]);
+            offsets[id as usize] = random.one_in(2).then(|| random_offsets(random));
             for record in records {
                 assert!(!record.is_live() || record.remove());
                 if inserts && id < RECORDS / 2 {
-                    record.insert(flows.each_ref(), progress);
+                    record.insert(flows.each_ref(), offsets[id as usize].as_ref(), progress);
                 } else if inserts {
-                    record.mirror(flows.each_ref(), progress, first_byte);
+                    record.mirror(
+                        flows.each_ref(),
+                        offsets[id as usize].as_ref(),
+                        progress,
+                        first_byte,
+                    );
                 }
             }
         } else if random.one_in(20) {
@@ -201,13 +241,21 @@ fn program_agrees_with_the_model() {
             assert_eq!(records[0].take_samples(), records[1].take_samples(), "round {round}");
         }
         let (side, progress) = (random.index(2), records[1].progress());
+        let own = offsets[id as usize].unwrap_or_default();
+        let (seq, ack) = (progress[side].sent, progress[1 - side].sent);
+        // The record has the numbers of the client's side.
+        let (seq, ack) = if side == 0 { (seq, ack) } else { (own.ack(0, seq), own.seq(0, ack)) };
         let segment = Segment {
             flow: flows[side],
-            seq: near(random, progress[side].sent),
-            ack: near(random, progress[1 - side].sent),
+            seq: near(random, seq),
+            ack: near(random, ack),
             flags: if random.one_in(5) { random.bits() as u8 } else { ACK },
             hop_limit: random.pick(&[1, HOPS, HOPS + 1, 64, 64, 64, 128, 255]),
-            option_words: random.pick(&[0, 3, 10]),
+            window: random.magnitude(1, 1 << 16) as u16,
+            options: random_options(
+                random,
+                own.last_clock[1 - side].wrapping_add(own.clock[1 - side]),
+            ),
             payload: (0..random.magnitude(1, 1300) - 1).map(|_| random.bits() as u8).collect(),
         };
         let mut frame = segment.frame();
@@ -222,9 +270,10 @@ fn program_agrees_with_the_model() {
         assert_eq!(actual, expected, "round {round}: {segment:?}");
         let [actual, model] = records.map(|record| (record.progress(), record.take_traffic()));
         assert_eq!(actual, model, "round {round}: {segment:?}");
-        forwarded += u32::from(expected.is_some());
+        forwarded[usize::from(offsets[id as usize].is_some())] += u32::from(expected.is_some());
     }
-    assert!((5_000..90_000).contains(&forwarded), "{forwarded} packets were forwarded");
+    let is_plausible = |count: &u32| (2_500..45_000).contains(count);
+    assert!(forwarded.iter().all(is_plausible), "{forwarded:?} packets were forwarded");
 }
 
 #[test]
@@ -360,7 +409,7 @@ fn path_probe_with_the_flow_of_a_connection_takes_the_normal_path() {
     let backend = flow("10.0.0.3", 8443, 61_999);
     let progress = Progress { acked: SeqNumber(0), sent: SeqNumber(PROBE_ACK) };
     let table = Partition::new(program.cache(), 0, 1);
-    table.record(0).unwrap().insert([&client, &backend], [progress; 2]);
+    table.record(0).unwrap().insert([&client, &backend], None, [progress; 2]);
 
     for flow in [admitted, client, backend] {
         assert!(!is_redirected(flow, PROBE_SEQ), "{flow:?}");

@@ -253,6 +253,22 @@ impl Slots {
         Ok(())
     }
 
+    pub fn save_offers(&self, out: &mut Writer<'_>) {
+        for (id, leg) in self.live().filter(|(_, leg)| leg.has(TcbFlags::BINDABLE)) {
+            out.u32(id);
+            out.u64((leg.flags & TcbFlags::OFFER).bits());
+        }
+    }
+
+    pub fn restore_offers(&mut self, input: &mut Reader<'_>) -> Result<(), SnapshotError> {
+        while input.remaining() > 0 {
+            let id = input.u32("offering leg")?;
+            let (leg, _) = self.leg(id).ok_or_else(|| input.invalid("offering leg", id.into()))?;
+            leg.set(TcbFlags::from_bits_truncate(input.u64("offer")?) & TcbFlags::OFFER);
+        }
+        Ok(())
+    }
+
     /// Returns the backend legs that have outlived their clients.
     pub fn draining(&self) -> impl Iterator<Item = (u32, &Relay)> {
         let legs = (0..self.all.len() as u32).filter_map(|id| Some((id, self.relay(id)?)));

@@ -229,7 +229,7 @@ impl ForwardContext<'_> {
         }
 
         let service = self.base.files.current_version(old.service);
-        let source = Some(old.client.remote.addr);
+        let source = Some(self.table.original(&old).remote.addr);
         self.base.group.release_client(self.base.config, service, source);
         self.base.usage.remove_connection(self.base.config, old.service, source, old.half_open);
     }
@@ -264,6 +264,7 @@ impl ForwardContext<'_> {
         let ended_at = if old.closed { active_at } else { self.base.now };
         let lasted_us = ended_at.as_micros().saturating_sub(opened_us);
         let ended = ConnectionEnd {
+            behind: self.table.client_behind(old),
             backend: Some((old.pool, old.index)).filter(|_| old.index != REMOVED),
             bytes_in,
             bytes_out,

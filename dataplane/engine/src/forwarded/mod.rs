@@ -7,20 +7,25 @@
 //!
 //! Only the primary sees those packets. It logs the events that the shard needs as [`ForwardChange`]s.
 //!
-//! In the following cases a client of such a pool is relayed instead:
+//! In the following cases the node makes the handshake with a client of such a pool, as for a relay:
 //!
 //! | case | reason |
 //! |---|---|
 //! | the client returned a valid SYN cookie, or `backlog` handshakes are pending | floods must not reach backends |
-//! | all backends are full, or other clients are queued | only a relayed client can be queued |
-//! | the pool has a backend of the other IP version | forwarding cannot change the IP version |
+//! | all backends are full, or other clients are queued | only a terminated client can be queued |
 //! | the service has routes, or the client is a downstream proxy | the initial bytes must be read |
+//! | the pool has a backend of the other IP version | forwarding cannot change the IP version |
+//!
+//! Once a backend accepts such a client, the connection is *bound late* ([`binding`]) and forwarded too, unless its
+//! headers cannot be translated exactly (`relay/binding.rs`). All its numbers outside the packets to and from the
+//! backend are those of the client's side.
 //!
 //! The backends of a pool with `direct` have the VIP on a loopback interface and respond directly to clients.
 //!
 //! To make space for a PROXY header, the SYN's sequence number is decreased by the length of the header. All later
 //! sequence numbers of the client are unchanged.
 
+mod binding;
 mod changes;
 mod context;
 mod opening;
@@ -29,15 +34,16 @@ mod retry;
 mod syn;
 mod table;
 
+pub(crate) use binding::Handover;
+pub use binding::{Binding, NewlyBound};
 pub use changes::ForwardChange;
 pub(crate) use context::ForwardContext;
 pub(crate) use opening::NotForwarded;
 pub(crate) use syn::max_segment;
 pub(crate) use table::{ForwardTable, origin};
 
-use arrayvec::ArrayVec;
-
 use crate::addr::Flow;
+use crate::buffer::NONE;
 use crate::group::PoolUpdate;
 use crate::pool::{Attempt, Pool, RetryRules};
 use crate::relay::BackendUpdate;
@@ -45,12 +51,13 @@ use crate::retired::Files;
 use crate::seq::SeqNumber;
 use crate::service::relay::EndReason;
 use crate::settings::{ProxyHeader, Settings};
-use crate::snapshot::{Reader, SnapshotError, Writer};
+use crate::snapshot::{Reader, Snapshot, SnapshotError, Writer};
 use crate::time::Instant;
-use crate::wire::proxy;
 
 /// Sentinel index for a service, pool or backend that a reload has removed without a trace.
 pub(crate) const REMOVED: u16 = u16::MAX;
+/// A flag in the serialized PROXY header version: a [`Binding`] follows. Release 0.7.0 rejects it.
+const LATE_BOUND: u8 = 0x80;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Forwarded {
@@ -77,6 +84,8 @@ pub struct Forwarded {
     pub(crate) header: ProxyHeader,
     /// Sequence number of the client's first byte.
     pub(crate) first_byte: SeqNumber,
+    /// The position of the connection's [`Binding`], or [`NONE`]. It differs between replicas.
+    pub(crate) binding: u32,
 }
 
 impl Forwarded {
@@ -96,10 +105,11 @@ impl Forwarded {
         self.first_byte
     }
 
-    /// Returns the unacknowledged PROXY header, or an empty vector if there is none.
+    /// Returns whether the connection has a [`Binding`].
+    #[inline(always)]
     #[must_use]
-    pub fn header(&self) -> ArrayVec<u8, { proxy::MAX_LEN }> {
-        proxy::header(self.header, &self.client)
+    pub fn is_late_bound(&self) -> bool {
+        self.binding != NONE
     }
 
     #[must_use]
@@ -149,7 +159,7 @@ impl Forwarded {
         both.into_iter().take(if self.direct { 1 } else { 2 })
     }
 
-    pub(crate) fn save(&self, out: &mut Writer<'_>) {
+    pub(crate) fn save(&self, binding: Option<&Binding>, out: &mut Writer<'_>) {
         out.flow(&self.client);
         out.flow(&self.backend);
         for index in [self.service, self.pool, self.index, self.attempt.first] {
@@ -157,12 +167,15 @@ impl Forwarded {
         }
         out.u8(self.attempt.stored_tries());
         [self.half_open, self.closed, self.direct].iter().for_each(|&flag| out.bool(flag));
-        out.u8(self.header as u8);
+        out.u8(self.header as u8 | if binding.is_some() { LATE_BOUND } else { 0 });
         out.u32(self.first_byte.0);
+        binding.into_iter().for_each(|binding| binding.save(out));
     }
 
-    pub(crate) fn restore(input: &mut Reader<'_>) -> Result<Forwarded, SnapshotError> {
-        Ok(Forwarded {
+    pub(crate) fn restore(
+        input: &mut Reader<'_>,
+    ) -> Result<(Forwarded, Option<Binding>), SnapshotError> {
+        let mut connection = Forwarded {
             client: input.flow("forwarded connection client flow")?,
             backend: input.flow("forwarded connection backend flow")?,
             service: input.u16("forwarded connection service index")?,
@@ -177,14 +190,21 @@ impl Forwarded {
             half_open: input.bool("forwarded connection half-open flag")?,
             closed: input.bool("forwarded connection closed flag")?,
             direct: input.bool("forwarded connection direct flag")?,
-            header: match input.u8("PROXY header version")? {
-                0 => ProxyHeader::None,
-                1 => ProxyHeader::V1,
-                2 => ProxyHeader::V2,
-                other => return Err(input.invalid("PROXY header version", other.into())),
-            },
-            first_byte: SeqNumber(input.u32("forwarded connection sequence number")?),
-        })
+            header: ProxyHeader::None,
+            first_byte: SeqNumber(0),
+            binding: NONE,
+        };
+
+        let stored = input.u8("PROXY header version")?;
+        connection.header = match stored & !LATE_BOUND {
+            0 => ProxyHeader::None,
+            1 => ProxyHeader::V1,
+            2 => ProxyHeader::V2,
+            _ => return Err(input.invalid("PROXY header version", stored.into())),
+        };
+        connection.first_byte = SeqNumber(input.u32("forwarded connection sequence number")?);
+        let binding = (stored & LATE_BOUND != 0).then(|| Binding::restore(input)).transpose()?;
+        Ok((connection, binding))
     }
 
     pub(crate) fn is_valid(&self, config: &Settings) -> bool {

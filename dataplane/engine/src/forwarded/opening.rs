@@ -2,6 +2,7 @@
 
 use super::{ForwardContext, Forwarded};
 use crate::addr::{Addr, Endpoint, Flow};
+use crate::buffer::NONE;
 use crate::egress::Egress;
 use crate::group::Priority;
 use crate::pool::{Attempt, Decision, RetryRules, Situation, Trigger};
@@ -61,7 +62,9 @@ impl ForwardContext<'_> {
     ) {
         let is_syn = is_initial_syn(segment) && segment.flow == connection.client;
         // Any other SYN would open a connection on the backend that does not match this entry.
-        let is_pending = connection.half_open && segment.seq + 1 == connection.first_byte;
+        let is_pending = connection.half_open
+            && !connection.is_late_bound()
+            && segment.seq + 1 == connection.first_byte;
         if is_syn && is_pending && !connection.is_paused && *budget > 0 {
             *budget -= 1;
             self.send_syn(segment, connection, egress);
@@ -112,6 +115,7 @@ impl ForwardContext<'_> {
             direct: settings.is_direct(),
             header: settings.proxy_header,
             first_byte: syn.seq + 1,
+            binding: NONE,
         };
         let id = self.table.insert(connection, self.base.now).ok_or(NotForwarded::Limit)?;
         self.base.usage.add_connection(config, service, Some(client.remote.addr), true);

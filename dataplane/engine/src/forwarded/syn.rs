@@ -9,7 +9,7 @@ use crate::wire::segment::{
     MAX_HEADER_LEN, Segment, SegmentHeader, ip_header_len, set_ttl_and_dscp, ttl_and_dscp,
 };
 use crate::wire::tcp::{self, Flags, Options};
-use crate::wire::{Checksums, ipv4, ipv6};
+use crate::wire::{Checksums, ipv4, ipv6, proxy};
 
 const ACK_OFFSET: usize = 8;
 const FLAGS_OFFSET: usize = 13;
@@ -24,7 +24,7 @@ impl ForwardContext<'_> {
         egress: &mut E,
     ) {
         let flow = connection.flow_at_backend();
-        let proxy_header_len = connection.header().len() as u32;
+        let proxy_header_len = proxy::header(connection.header, &connection.client).len() as u32;
         let Some(header) = tcp_header(syn.packet, syn.payload.len()) else { return };
 
         // SYN data (RFC 7413) would overlap the PROXY header, so drop it. The client will retransmit it.

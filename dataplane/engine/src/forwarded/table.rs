@@ -1,8 +1,9 @@
 //! The table of a shard's forwarded connections, indexed by ID and by the client-side and backend-side flows.
 
 use super::queued::QueuedClients;
-use super::{Account, Forwarded, Origin, REMOVED};
-use crate::addr::{Addr, Flow};
+use super::{Account, Binding, Forwarded, NewlyBound, Origin, REMOVED};
+use crate::addr::{Addr, Endpoint, Flow};
+use crate::buffer::Slab;
 use crate::connections::{Refusal, Usage};
 use crate::hash::flow_hash;
 use crate::pool::Pool;
@@ -15,6 +16,9 @@ use crate::table::FlowTable;
 use crate::tcp::isn;
 use crate::time::Instant;
 
+/// The most segments that a worker passes to one step.
+const STEP_SEGMENTS: usize = 64;
+
 #[derive(Debug)]
 pub(crate) struct ForwardTable {
     connections: Vec<Option<Forwarded>>,
@@ -25,7 +29,12 @@ pub(crate) struct ForwardTable {
     capacity: usize,
     /// Maps the client-side flow to `2 * id` and the backend-side flow to `2 * id + 1`.
     flows: FlowTable,
+    bindings: Slab<Binding>,
     pub queued: QueuedClients,
+    /// The legs that have made an offer and have received a segment. It is empty between steps.
+    pub answered: Vec<u32>,
+    /// The connections that the last step with segments has bound. No step reads this, and snapshots omit it.
+    pub newly_bound: Vec<NewlyBound>,
 }
 
 impl ForwardTable {
@@ -42,7 +51,10 @@ impl ForwardTable {
             vacant: Vec::with_capacity(capacity),
             capacity,
             flows: FlowTable::with_capacity(2 * capacity, isn::table_secret(&config.isn_key)),
+            bindings: Slab::new(capacity as u32),
             queued: QueuedClients::default(),
+            answered: Vec::with_capacity(STEP_SEGMENTS),
+            newly_bound: Vec::with_capacity(STEP_SEGMENTS),
         }
     }
 
@@ -58,7 +70,7 @@ impl ForwardTable {
 
     pub fn memory_bytes(&self) -> usize {
         let entry_bytes = size_of::<Option<Forwarded>>() + size_of::<Account>() + size_of::<u32>();
-        let entries_bytes = self.capacity * entry_bytes;
+        let entries_bytes = self.capacity * entry_bytes + self.bindings.memory_bytes();
         if self.capacity > 0 { entries_bytes + self.flows.memory_bytes() } else { 0 }
     }
 
@@ -100,17 +112,42 @@ impl ForwardTable {
         service: u16,
         client: Addr,
     ) -> Option<Refusal> {
-        let free = self.free_entries();
-        let exceeds_share = usage.exceeds_table_share(files, service, 1, free);
-
         usage
             .service_refusal(config, files, service)
             .or_else(|| usage.source_refusal(config, Some(client)))
-            .or_else(|| (free == 0 || exceeds_share).then_some(Refusal::Full))
+            .or_else(|| (!self.has_room_for(files, usage, service)).then_some(Refusal::Full))
     }
 
-    fn free_entries(&self) -> usize {
-        self.vacant.len() + self.capacity.saturating_sub(self.connections.len())
+    #[inline]
+    pub fn has_room_for(&self, files: &Files, usage: &Usage, service: u16) -> bool {
+        let free = self.vacant.len() + self.capacity.saturating_sub(self.connections.len());
+        free > 0 && !usage.exceeds_table_share(files, service, 1, free)
+    }
+
+    #[inline(always)]
+    pub fn binding(&self, connection: &Forwarded) -> Option<&Binding> {
+        connection.is_late_bound().then(|| self.bindings.get(connection.binding))
+    }
+
+    pub fn late_bound_count(&self) -> u32 {
+        self.bindings.used()
+    }
+
+    /// Stores the binding of a connection that is about to be inserted, and returns its position.
+    pub fn store_binding(&mut self, binding: Binding) -> u32 {
+        self.bindings.insert(binding).expect("every entry has room for a binding")
+    }
+
+    /// Returns the flow that a connection's PROXY header has named, or else its own.
+    #[inline]
+    pub fn original<'a>(&'a self, connection: &'a Forwarded) -> &'a Flow {
+        self.binding(connection).map_or(&connection.client, |binding| &binding.original)
+    }
+
+    /// Returns the client behind a connection's proxy, if it has one.
+    pub fn client_behind(&self, connection: &Forwarded) -> Option<Endpoint> {
+        let original = self.original(connection);
+        (*original != connection.client).then_some(original.remote)
     }
 
     pub fn open(&self) -> impl Iterator<Item = &Forwarded> {
@@ -189,8 +226,10 @@ impl ForwardTable {
     }
 
     pub fn remove(&mut self, id: u32) {
-        if self.take(id).is_some() {
-            self.vacant.push(id);
+        let Some(connection) = self.take(id) else { return };
+        self.vacant.push(id);
+        if connection.is_late_bound() {
+            self.bindings.remove(connection.binding);
         }
     }
 
@@ -212,7 +251,7 @@ impl ForwardTable {
             usage.add_connection(
                 config,
                 connection.service,
-                Some(connection.client.remote.addr),
+                Some(self.original(connection).remote.addr),
                 connection.half_open,
             );
         }
@@ -237,7 +276,7 @@ impl ForwardTable {
     pub fn save_entry(&self, id: u32, out: &mut Writer<'_>) {
         out.bool(self.get(id).is_some());
         if let Some(connection) = self.get(id) {
-            connection.save(out);
+            connection.save(self.binding(connection), out);
         }
     }
 
@@ -296,16 +335,19 @@ impl ForwardTable {
             return Ok(());
         }
 
-        let connection = Forwarded::restore(input)?;
+        let (mut connection, binding) = Forwarded::restore(input)?;
         let in_use = |flow| self.find(flow_hash(flow), flow).is_some();
-        if in_use(&connection.client) || in_use(&connection.backend) || !connection.is_valid(config)
-        {
+        let is_valid = connection.is_valid(config) && !(connection.direct && binding.is_some());
+        if in_use(&connection.client) || in_use(&connection.backend) || !is_valid {
             return Err(input.invalid("forwarded connection", id.into()));
         }
 
+        if let Some(binding) = binding {
+            connection.binding = self.store_binding(binding);
+        }
         self.put(id, connection);
         if !connection.closed {
-            let client = Some(connection.client.remote.addr);
+            let client = Some(self.original(&connection).remote.addr);
             usage.add_connection(config, connection.service, client, connection.half_open);
         }
         Ok(())

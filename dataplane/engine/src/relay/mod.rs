@@ -7,6 +7,7 @@
 //! [`Relays`] owns the waiting clients, journals and mirrors. Steps change them only through a [`RelayContext`].
 
 mod backends;
+mod binding;
 mod check;
 mod clients;
 mod linger;

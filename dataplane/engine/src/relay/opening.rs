@@ -224,14 +224,16 @@ impl RelayContext<'_> {
         let key = current.backends.get(usize::from(backend))?.key();
         let is_added = kept.is_some() && pool.backends.iter().all(|old| old.key() != key);
         let opened = self.connect_from(client, index, backend)?;
-        let has_header =
-            self.queue_proxy_header(client, opened, if is_added { current } else { pool });
+        let introducing = if is_added { current } else { pool };
+        let has_header = self.queue_proxy_header(client, opened, introducing);
         let Some(replayed_bytes) =
             has_header.then(|| replay::queue_journal(self, client, opened, pool)).flatten()
         else {
             self.abort_leg(opened);
             return None;
         };
+        self.offer(client, opened, pool, introducing.proxy_header);
+
         let until = self.now.plus_us(pool.connect_timeout_us);
         if let Some((tcb, relay)) = self.slots.leg(opened) {
             tcb.deadlines.service = until;
@@ -325,7 +327,7 @@ impl RelayContext<'_> {
     }
 
     /// Returns the service whose routes and proxies apply to a client, or `None` if they are unknown.
-    fn routing_service(&self, id: u32) -> Option<usize> {
+    pub(super) fn routing_service(&self, id: u32) -> Option<usize> {
         self.files.rules_of(self.slots.tcb(id)?.service).map(usize::from)
     }
 

@@ -23,6 +23,11 @@ fn has_input(leg: &Tcb) -> bool {
     !leg.recv.is_empty() || leg.has(TcbFlags::INPUT_ENDED)
 }
 
+#[inline(always)]
+fn is_connecting(slots: &Slots, leg: u32) -> bool {
+    slots.tcb(leg).is_some_and(|leg| leg.state == State::SynSent)
+}
+
 /// Returns whether both legs are established, and neither has anything to pass on.
 #[inline(always)]
 pub(super) fn is_idle(slots: &Slots, id: u32) -> bool {
@@ -45,12 +50,18 @@ impl RelayContext<'_> {
             // The client keeps its data until the backend accepts, in case another backend must be tried.
             (Some(_), Side::Backend) if !relay.is_accepted => {}
             (Some(other), _) => {
+                if is_connecting(self.slots, other) {
+                    return self.withhold_ack(id);
+                }
                 self.transfer(id, other);
                 self.transfer(other, id);
             }
             (None, _) if relay.is_detached() => self.end_detached(id),
             (None, Side::Backend) => {}
-            (None, _) if tcb.has(TcbFlags::ACCEPTED) && !is_closed => self.open_leg(id),
+            (None, _) if tcb.has(TcbFlags::ACCEPTED) && !is_closed => {
+                self.open_leg(id);
+                self.withhold_ack(id);
+            }
             (None, _) => {}
         }
     }

@@ -177,7 +177,13 @@ impl Shard {
                 let ack = connection.first_byte;
                 lost.push(LostConnection { flow: connection.client, seq, ack });
                 if !connection.direct {
-                    lost.push(LostConnection { flow: connection.backend, seq: ack, ack: seq });
+                    let offsets = table.binding(&connection).map(|binding| binding.offsets);
+                    let offsets = offsets.unwrap_or_default();
+                    lost.push(LostConnection {
+                        flow: connection.backend,
+                        seq: offsets.seq(0, ack),
+                        ack: offsets.ack(0, seq),
+                    });
                 }
             }
             table.remove(id);

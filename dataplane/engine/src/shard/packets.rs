@@ -30,9 +30,13 @@ impl Shard {
     ) -> Result<(), Malformed> {
         let mut budget = self.config.max_packets_per_step;
         connections!(self).fire_timers();
+        self.forwarding.newly_bound.clear();
         let result = arrivals
             .iter()
             .try_for_each(|arrival| self.receive_packet(arrival, egress, &mut budget));
+        if !self.forwarding.answered.is_empty() {
+            self.forwarding().bind_answered(egress, &mut budget);
+        }
         connections!(self).wake_starved();
         self.send_all(egress, budget);
         result

@@ -63,6 +63,8 @@ const UNPROVEN: u16 = 21;
 const PORTS: u16 = 22;
 /// The section that lists the pools that [wait for the record](super::recording).
 const UNRECORDED: u16 = 23;
+/// The section that holds what connecting legs have [offered](crate::tcp::offer) their backends.
+const OFFERS: u16 = 24;
 
 /// Marks a snapshot of release 0.7.0 or later. Given a lower value, 0.7.0 turns features off.
 const CURRENT_GENERATION: u8 = 3;
@@ -105,6 +107,7 @@ impl Shard {
         save_section(PORTS, out, |out| save_ports(&self.pools, out));
         save_section(UNRECORDED, out, |out| save_unrecorded(&self.pools, out));
         save_section(WINDOWS, out, |out| self.slots.save_windows(out));
+        save_section(OFFERS, out, |out| self.slots.save_offers(out));
         save_section(SLOW_READERS, out, |out| self.scheduler.save_slow_readers(out));
         save_section(FIXED_BUFFERS, out, |out| save_fixed_buffers(&self.config, out));
         if let Some(at) = self.shared.frame_loss_at {
@@ -144,6 +147,7 @@ impl Shard {
                 PORTS => restore_ports(&mut self.pools, &mut Reader::new(body))?,
                 UNRECORDED => restore_unrecorded(&mut self.pools, body)?,
                 WINDOWS => self.slots.restore_windows(&mut Reader::new(body))?,
+                OFFERS => self.slots.restore_offers(&mut Reader::new(body))?,
                 FIXED_BUFFERS => {
                     restore_fixed_buffers(Arc::make_mut(&mut self.config), &mut Reader::new(body))?
                 }

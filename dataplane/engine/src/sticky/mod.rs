@@ -169,12 +169,24 @@ impl StickyTable {
         self.entries[id].connections += 1;
         self.acquire_cell(id);
 
+        self.set_held(holder, id);
+        self.holders += 1;
+        Some(id)
+    }
+
+    /// Passes a connection's hold, if it has one, to the connection that replaces it.
+    pub fn transfer(&mut self, from: Holder, to: Holder) {
+        if let Some(id) = self.held_by(from) {
+            self.held[from.index()] = NONE;
+            self.set_held(to, id);
+        }
+    }
+
+    fn set_held(&mut self, holder: Holder, id: u32) {
         if self.held.len() <= holder.index() {
             self.held.resize(holder.index() + 1, NONE);
         }
         self.held[holder.index()] = id;
-        self.holders += 1;
-        Some(id)
     }
 
     /// Ends a connection's hold, if it has one. Returns whether an established client was evicted.

@@ -120,6 +120,14 @@ bitflags::bitflags! {
         const FROM_PROXY = 1 << 42;
         /// The connection sends no data until it leaves the queue of slow readers, which a section stores.
         const SLOW_READER = 1 << 43;
+        /// The backend leg has made an [offer](super::offer), which this and the next flags describe. A section
+        /// stores them.
+        const BINDABLE = 1 << 44;
+        const OFFERS_SACK = 1 << 45;
+        const OFFERS_TIMESTAMPS = 1 << 46;
+        /// The PROXY header that the leg has queued, if any, has version 2.
+        const BINARY_HEADER = 1 << 47;
+        const OFFER = 0xf << 44;
         /// Either flag means that no further data will arrive.
         const INPUT_ENDED = Self::FIN_RECEIVED.bits() | Self::CLOSE_NOTIFIED.bits();
     }
@@ -376,6 +384,11 @@ impl Tcb {
         let timed_out = self.congestion.cwnd < u32::from(default_mss(&self.flow)) * 2;
         let segments = if timed_out { 1 } else { config.tcp.initial_cwnd };
         self.congestion = Congestion::new(service.congestion, segments, self.mss);
+    }
+
+    /// Returns the smaller of the two MSS options in the handshake.
+    pub(crate) fn negotiated_mss(&self) -> u16 {
+        self.path.limit + if self.has(TcbFlags::TIMESTAMPS) { TIMESTAMPS_LEN } else { 0 }
     }
 
     #[inline]

@@ -9,7 +9,7 @@ use crate::settings::{CommitRule, Settings};
 use crate::tcp::rack::timestamp;
 use crate::tcp::tcb::{Tcb, TcbFlags, advertised_mss};
 use crate::tcp::timers::NEVER;
-use crate::tcp::{Context, State, ecn, inherited, predict, receive, tls};
+use crate::tcp::{Context, State, ecn, inherited, offer, predict, receive, tls};
 use crate::time::Instant;
 use crate::wire::segment::{
     MAX_HEADER_LEN, SegmentHeader, allow_marks, ip_header_len, set_ttl_and_dscp,
@@ -224,7 +224,7 @@ fn syn_options(tcb: &Tcb, cx: &Context<'_>) -> Options {
     let is_syn_ack = tcb.state != State::SynSent;
     let timestamps = if is_syn_ack { tcb.has(TcbFlags::TIMESTAMPS) } else { config.timestamps };
     let scaled = if is_syn_ack { tcb.has(TcbFlags::SCALED) } else { config.window_scaling };
-    Options {
+    let mut options = Options {
         mss: Some(advertised_mss(&tcb.flow, cx.config, cx.service(tcb))),
         window_scale: scaled.then_some(tcb.rcv_scale),
         timestamps: timestamps.then(|| Timestamps {
@@ -233,7 +233,9 @@ fn syn_options(tcb: &Tcb, cx: &Context<'_>) -> Options {
         }),
         sack_permitted: if is_syn_ack { tcb.has(TcbFlags::SACK) } else { config.sack },
         ..Options::default()
-    }
+    };
+    offer::restrict(tcb, &mut options);
+    options
 }
 
 #[inline]

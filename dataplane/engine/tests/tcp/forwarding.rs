@@ -63,6 +63,15 @@ impl Harness {
         Guard::new(&self.config.clone().build().unwrap(), 64)
     }
 
+    /// Lets time pass, and returns the packets that the timers have caused.
+    pub fn wait(&mut self, time_us: u64) -> Vec<Vec<u8>> {
+        self.now_us += time_us;
+        let (now, mut sent) = (self.now(), Recorder::default());
+        self.shard.apply(now, Input::Segments(&[]), &mut sent).unwrap();
+        self.shard.check().expect("the shard invariants must hold");
+        sent.packets
+    }
+
     fn now(&mut self) -> Instant {
         self.now_us += 1000;
         Instant::from_micros(self.now_us)
@@ -109,7 +118,7 @@ impl Harness {
     }
 
     /// Returns the number of connections of the service, and how many of them are half-open.
-    fn usage(&self) -> (u32, u32) {
+    pub fn usage(&self) -> (u32, u32) {
         let service = &self.shard.services()[0];
         (service.connections, service.half_open)
     }
@@ -124,7 +133,7 @@ impl Harness {
         (verdict, response[..len].to_vec())
     }
 
-    fn connections(&self) -> Vec<u32> {
+    pub fn connections(&self) -> Vec<u32> {
         self.shard.pools().backends().flatten().map(|backend| backend.connections).collect()
     }
 }
@@ -200,7 +209,10 @@ fn syn_seq_leaves_space_for_proxy_header() {
     let parsed = parse(&sent[0].1);
     let id = harness.id(0);
     let connection = harness.shard.forwarded().get(id).expect("the connection must exist");
-    let (header, first_byte) = (connection.header(), connection.introduced_at());
+    let (header, first_byte) = (
+        harness.shard.forwarded().connection(id).expect("the connection must exist").header(),
+        connection.introduced_at(),
+    );
     assert_eq!((header.len(), first_byte), (28, Some(SeqNumber(8))));
     assert_eq!(parsed.seq + 1 + header.len() as u32, SeqNumber(8));
     harness.apply_change(id, ForwardChange::HeaderTaken);

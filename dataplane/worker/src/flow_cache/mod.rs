@@ -10,6 +10,7 @@
 //! | 1 | the lease, the sizes of the other parts, and the keys of the hash function |
 //! | one per connection | a [`Record`]: the translation, and the sequence numbers that the program has seen |
 //! | one per four connections | a bucket of the index, which maps the flow of either direction to its record |
+//! | one per four connections | the [`Offsets`](engine::wire::offsets::Offsets) of four records, if they are late-bound |
 
 mod model;
 mod record;
@@ -34,6 +35,7 @@ const KEYS: usize = 3;
 const FLOW_WORDS: usize = 9;
 /// With two entries per record, this keeps the index at most half full.
 const RECORDS_PER_BUCKET: usize = BLOCK_WORDS / 4;
+const OFFSETS_WORDS: usize = 4;
 /// Every core reads the lease for every packet, so it is not rewritten for a smaller gain than this.
 const MIN_RENEWAL_NS: u64 = 1_000_000;
 
@@ -61,7 +63,9 @@ impl FlowCache {
     /// Returns the number of blocks in a table for `records` connections.
     #[must_use]
     pub fn blocks_for(records: usize) -> usize {
-        1 + records + records.div_ceil(RECORDS_PER_BUCKET)
+        1 + records
+            + records.div_ceil(RECORDS_PER_BUCKET)
+            + records.div_ceil(BLOCK_WORDS / OFFSETS_WORDS)
     }
 
     /// # Panics
@@ -110,7 +114,12 @@ impl FlowCache {
     }
 
     fn buckets(&self) -> &[Block] {
-        &self.blocks()[1 + self.records..]
+        &self.blocks()[1 + self.records..][..self.records.div_ceil(RECORDS_PER_BUCKET)]
+    }
+
+    fn offsets_of(&self, number: usize) -> &[AtomicU64; OFFSETS_WORDS] {
+        let blocks = &self.blocks()[1 + self.records + self.buckets().len()..];
+        &blocks.as_flattened().as_chunks().0[number]
     }
 
     #[inline]

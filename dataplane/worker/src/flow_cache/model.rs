@@ -25,6 +25,22 @@ struct Segment {
     ack: SeqNumber,
     payload_len: u32,
     is_fin: bool,
+    has_usual_options: bool,
+}
+
+/// Returns whether the options are at most timestamps and then SACK blocks, each after two NOPs.
+/// The program translates no other layout.
+fn are_usual(options: &[u8]) -> bool {
+    let rest = match options {
+        [1, 1, 8, 10, rest @ ..] if rest.len() >= 8 => &rest[8..],
+        _ => options,
+    };
+    match rest {
+        [1, 1, 5, len, blocks @ ..] => {
+            blocks.len().is_multiple_of(8) && usize::from(*len) == 2 + blocks.len()
+        }
+        _ => rest.is_empty(),
+    }
 }
 
 impl Segment {
@@ -58,7 +74,17 @@ impl Segment {
             remote: Endpoint::new(source, be16(header, 0)),
         };
         let payload_len = segment.len().checked_sub(header_len)? as u32;
-        Some(Segment { ip_len, hop_limit, flow, seq, ack, payload_len, is_fin: flags.fin() })
+        let has_usual_options = are_usual(&segment[tcp::HEADER_LEN..header_len]);
+        Some(Segment {
+            ip_len,
+            hop_limit,
+            flow,
+            seq,
+            ack,
+            payload_len,
+            is_fin: flags.fin(),
+            has_usual_options,
+        })
     }
 
     fn advance(&self, record: Record<'_>, side: usize) -> Option<()> {
@@ -111,18 +137,30 @@ impl FlowCache {
     pub fn translate(&self, now_ns: u64, frame: &mut [u8], hops: u8) -> Option<Addr> {
         let frame_len = frame.len() as u64;
         let (link, packet) = frame.split_at_mut_checked(engine::wire::ethernet::HEADER_LEN)?;
-        let segment = Segment::parse(packet)?;
+        let mut segment = Segment::parse(packet)?;
         let ethertype: &[u8] =
             if segment.flow.local.addr.is_ipv4() { &[8, 0] } else { &[0x86, 0xdd] };
         (link.ends_with(ethertype) && segment.hop_limit > hops && self.has_lease(now_ns))
             .then_some(())?;
         let (record, side) = self.find(&segment.flow)?;
+        let offsets = record.offsets();
+        if let Some(offsets) = offsets {
+            segment.has_usual_options.then_some(())?;
+            if side == 1 {
+                segment.seq = offsets.seq(side, segment.seq);
+                segment.ack = offsets.ack(side, segment.ack);
+            }
+        }
         match record.words[MARKS].load(Relaxed) & MIRRORED {
             0 => segment.advance(record, side)?,
             _ => segment.sample(record, side)?,
         }
         record.words[PACKETS].fetch_add(1, Relaxed);
         record.words[BYTES].fetch_add(frame_len, Relaxed);
+
+        if let Some(offsets) = offsets {
+            offsets.translate(side, &mut packet[segment.ip_len..]);
+        }
         let flow = flow_of(record.flows()[1 - side]);
         (0..hops).all(|_| readdress(packet, segment.ip_len, &flow)).then_some(flow.remote.addr)
     }

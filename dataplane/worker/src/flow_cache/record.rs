@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed, Release};
 
 use engine::addr::Flow;
 use engine::seq::SeqNumber;
+use engine::wire::offsets::Offsets;
 
 use super::{Block, FLOW_WORDS, FlowCache, flow_words};
 
@@ -22,7 +23,7 @@ pub(super) const PACKETS: usize = 4;
 pub(super) const BYTES: usize = 5;
 /// Two flows.
 const FLOWS: usize = 6;
-/// In routed mode, the marks below, and the sequence number of the client's first byte.
+/// The marks below and, in routed mode, the sequence number of the client's first byte.
 pub(super) const MARKS: usize = 15;
 
 const LIVE: u64 = 1;
@@ -33,6 +34,8 @@ pub(super) const UNREAD: u64 = 0x01;
 pub(super) const CLOSING: u64 = 0x14;
 /// The record holds each side's latest numbers, which the program has not validated.
 pub(super) const MIRRORED: u64 = 0x40;
+/// The record has offsets. Its own numbers are those of the client's side.
+const LATE_BOUND: u64 = 0x80;
 
 /// The sequence numbers of one side of a connection. Unless the record is mirrored, they only ever advance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,10 +86,29 @@ impl<'a> Record<'a> {
     }
 
     /// Offloads a connection with these client-side and backend-side flows, unless the record is still in use.
-    pub fn insert(self, flows: [&Flow; 2], progress: [Progress; 2]) {
+    pub fn insert(self, flows: [&Flow; 2], offsets: Option<&Offsets>, progress: [Progress; 2]) {
+        self.insert_marked(flows, offsets, progress, 0);
+    }
+
+    fn insert_marked(
+        self,
+        flows: [&Flow; 2],
+        offsets: Option<&Offsets>,
+        progress: [Progress; 2],
+        marks: u64,
+    ) {
         if self.words[STATE].load(Acquire) != 0 {
             return;
         }
+
+        self.words[MARKS]
+            .store(if offsets.is_some() { marks | LATE_BOUND } else { marks }, Relaxed);
+        if let Some(offsets) = offsets {
+            for (word, value) in self.cache.offsets_of(self.number).iter().zip(offsets.to_words()) {
+                word.store(value, Relaxed);
+            }
+        }
+
         let flows = flows.map(flow_words);
         for (word, halves) in self.words[FLOWS..].iter().zip(flows.as_flattened().as_chunks().0) {
             word.store(join(*halves), Relaxed);
@@ -103,9 +125,14 @@ impl<'a> Record<'a> {
     }
 
     /// Like [`Self::insert`], for a node in routed mode.
-    pub fn mirror(self, flows: [&Flow; 2], progress: [Progress; 2], first_byte: SeqNumber) {
-        self.words[MARKS].store(join([0, first_byte.0]) | MIRRORED, Relaxed);
-        self.insert(flows, progress);
+    pub fn mirror(
+        self,
+        flows: [&Flow; 2],
+        offsets: Option<&Offsets>,
+        progress: [Progress; 2],
+        first_byte: SeqNumber,
+    ) {
+        self.insert_marked(flows, offsets, progress, join([0, first_byte.0]) | MIRRORED);
     }
 
     /// Returns the latest numbers of each side of a mirrored record that has sent a packet since the last call.
@@ -159,6 +186,11 @@ impl<'a> Record<'a> {
             0 => [0; 2],
             _ => [PACKETS, BYTES].map(|field| self.words[field].swap(0, Relaxed)),
         }
+    }
+
+    pub(super) fn offsets(self) -> Option<Offsets> {
+        let words = || self.cache.offsets_of(self.number).each_ref().map(|word| word.load(Relaxed));
+        (self.words[MARKS].load(Relaxed) & LATE_BOUND != 0).then(|| Offsets::from_words(words()))
     }
 
     pub(super) fn flows(self) -> [[u32; FLOW_WORDS]; 2] {

@@ -1,13 +1,14 @@
-//! Holds a client's first segments until its backend has acknowledged the PROXY header.
+//! Holds a client's first segments until its backend has acknowledged the PROXY header, or until
+//! the backups have confirmed its late binding.
 //!
-//! That normally takes one round trip to the backend. An overloaded backend takes longer, so the
-//! segments are dropped, and the client retransmits them as it would without a proxy.
+//! That normally takes one round trip. An overloaded backend takes longer, so the segments are
+//! dropped, and the client retransmits them as it would without a proxy.
 
 use std::collections::VecDeque;
 
 use engine::addr::Flow;
 use engine::seq::SeqNumber;
-use engine::shard::Forwarded;
+use engine::shard::{Forwarded, ForwardedRef};
 
 use crate::nic::Frame;
 
@@ -34,11 +35,17 @@ pub(crate) struct HeldSegment<F> {
 pub(crate) struct HeldSegments<F> {
     segments: VecDeque<HeldSegment<F>>,
     weight: usize,
+    /// The segments that must be handled again, with the ID of their connection.
+    woken: VecDeque<(u32, F)>,
 }
 
 impl<F: Frame> HeldSegments<F> {
     pub fn new() -> HeldSegments<F> {
-        HeldSegments { segments: VecDeque::with_capacity(MAX_FRAMES), weight: 0 }
+        HeldSegments {
+            segments: VecDeque::with_capacity(MAX_FRAMES),
+            weight: 0,
+            woken: VecDeque::with_capacity(MAX_FRAMES),
+        }
     }
 
     /// Adds a segment, and drops the oldest ones if there is no room for it.
@@ -63,6 +70,17 @@ impl<F: Frame> HeldSegments<F> {
             held.first_byte == connection.first_byte() && held.client == connection.client
         })?;
         self.remove(index)
+    }
+
+    /// Sets a connection's segments aside for [`take_woken`](Self::take_woken), since they may be held again.
+    pub(crate) fn wake(&mut self, connection: &ForwardedRef<'_>) {
+        while let Some(held) = self.take(connection) {
+            self.woken.push_back((connection.id(), held.frame));
+        }
+    }
+
+    pub(crate) fn take_woken(&mut self) -> Option<(u32, F)> {
+        self.woken.pop_front()
     }
 
     #[inline]

@@ -18,6 +18,7 @@ mod ingress;
 mod ipv6;
 mod keys;
 mod lan;
+mod late_binding;
 mod latency;
 mod links;
 mod listing;

@@ -1,8 +1,8 @@
 //! Queries about [forwarded connections](crate::forwarded), including the lookups of the packet path.
 
 use super::ForwardedRef;
-use crate::addr::{Addr, Flow};
-use crate::forwarded::{ForwardReport, Forwarded, Origin, max_segment, origin};
+use crate::addr::{Addr, Endpoint, Flow};
+use crate::forwarded::{ForwardReport, Forwarded, NewlyBound, Origin, max_segment, origin};
 use crate::hash::flow_hash;
 use crate::settings::Keepalive;
 use crate::shard::{BackendUpdate, Shard};
@@ -26,6 +26,9 @@ pub struct ForwardedInfo {
     pub service_name: String,
     /// The indices of the pool and the backend.
     pub backend_indices: (u16, u16),
+    /// The client that a downstream proxy has named.
+    pub behind: Option<Endpoint>,
+    pub is_late_bound: bool,
     pub half_open: bool,
     /// Whether the connection is closed and is kept only to forward late packets.
     pub closed: bool,
@@ -51,6 +54,19 @@ impl<'a> ForwardedView<'a> {
     #[must_use]
     pub fn count(self) -> usize {
         self.shard.forwarding.count()
+    }
+
+    /// Returns how many of the entries are late-bound, including closed ones.
+    #[must_use]
+    pub fn late_bound_count(self) -> u32 {
+        self.shard.forwarding.late_bound_count()
+    }
+
+    /// Returns the connections that the last step with segments has bound. They may have ended since.
+    #[inline]
+    #[must_use]
+    pub fn newly_bound(self) -> &'a [NewlyBound] {
+        &self.shard.forwarding.newly_bound
     }
 
     /// Returns the number of table entries that have ever been used, and the table's capacity.
@@ -84,6 +100,8 @@ impl<'a> ForwardedView<'a> {
                 backend: connection.backend,
                 service_name: service.map(|service| service.name.clone()).unwrap_or_default(),
                 backend_indices: (connection.pool, connection.index),
+                behind: self.shard.forwarding.client_behind(connection),
+                is_late_bound: connection.is_late_bound(),
                 half_open: connection.half_open,
                 closed: connection.closed,
                 reported: account.sum,

@@ -2,12 +2,16 @@
 
 use std::ops::Deref;
 
-use crate::forwarded::{ForwardChange, ForwardReport, Forwarded};
+use arrayvec::ArrayVec;
+
+use crate::forwarded::{Binding, ForwardChange, ForwardReport, Forwarded};
 use crate::group::view;
 use crate::pool::RetryRules;
-use crate::settings::Keepalive;
+use crate::settings::{CommitRule, Keepalive};
 use crate::shard::Shard;
 use crate::time::Instant;
+use crate::wire::offsets::Offsets;
+use crate::wire::proxy;
 
 /// A forwarded connection, together with the settings and limits that apply to it.
 #[derive(Clone, Copy)]
@@ -17,11 +21,36 @@ pub struct ForwardedRef<'a> {
     pub(super) connection: &'a Forwarded,
 }
 
-impl ForwardedRef<'_> {
+impl<'a> ForwardedRef<'a> {
     #[inline(always)]
     #[must_use]
     pub fn id(&self) -> u32 {
         self.id
+    }
+
+    #[inline(always)]
+    #[must_use]
+    pub fn binding(&self) -> Option<&'a Binding> {
+        self.shard.forwarding.binding(self.connection)
+    }
+
+    #[inline(always)]
+    #[must_use]
+    pub fn offsets(&self) -> Option<&'a Offsets> {
+        Some(&self.binding()?.offsets)
+    }
+
+    /// Returns the unacknowledged PROXY header, or an empty vector if there is none.
+    #[must_use]
+    pub fn header(&self) -> ArrayVec<u8, { proxy::MAX_LEN }> {
+        proxy::header(self.header, self.shard.forwarding.original(self.connection))
+    }
+
+    /// Returns whether a majority of the nodes suffices to confirm the connection's steps.
+    #[must_use]
+    pub fn commits_by_majority(&self) -> bool {
+        let service = self.shard.config.services.get(usize::from(self.service));
+        service.is_some_and(|service| service.commit == CommitRule::Majority)
     }
 
     /// Returns whether the connection's backend may receive new clients.

@@ -9,6 +9,7 @@ use engine::wire::plain::Plain;
 use engine::wire::{ipv4, ipv6};
 
 use super::forward_packet;
+use super::tracker::Extent;
 use crate::io::Io;
 use crate::io::classify::{Local, is_for_us};
 use crate::nic::{BURST, Frame, Nic};
@@ -99,7 +100,11 @@ impl<N: Nic> Stepper<N> {
         }
 
         let from = self.ownership.source;
-        if !slot.tracker.advance(now_us, origin, connection, &segment) {
+        let extent = Extent::of(&segment);
+        if connection.is_late_bound() {
+            return slot.forward_late_bound(now_us, from, origin, extent, (frame, ip_len), io);
+        }
+        if !slot.tracker.advance(now_us, origin, connection, None, extent) {
             return slot.forward_unverified(now_us, from, origin, frame, io);
         }
         forward_packet(now_us, from, frame, ip_len, origin, connection, io);

@@ -3,8 +3,8 @@
 //! The header occupies the sequence numbers just before the client's first byte. Until the backend
 //! acknowledges it, the client's segments cause it to be sent again, and [wait](crate::io::held) behind it.
 
-use engine::shard::Forwarded;
-use engine::wire::proxy;
+use engine::shard::ForwardedRef;
+use engine::wire::{hello, proxy};
 
 use super::tracker::{BACKEND, Observed, between};
 
@@ -23,10 +23,16 @@ pub(super) enum Header {
     Acknowledged,
     /// The client sent data with sequence numbers that belong to the header.
     Forged,
+    /// The same on a late-bound connection, whose client may be retransmitting a header of its own.
+    Consumed,
 }
 
 /// Classifies a segment relative to the PROXY header, and translates its ACK number to the client's sequence space.
-pub(super) fn classify(segment: &mut Observed, connection: &Forwarded, uploaded: u64) -> Header {
+pub(super) fn classify(
+    segment: &mut Observed,
+    connection: &ForwardedRef<'_>,
+    uploaded: u64,
+) -> Header {
     let (first, flags) = (connection.first_byte(), segment.flags);
     let is_pending = connection.introduced_at().is_some();
     if segment.from == BACKEND {
@@ -46,16 +52,18 @@ pub(super) fn classify(segment: &mut Observed, connection: &Forwarded, uploaded:
     if flags.rst() || flags.syn() && !flags.ack() {
         return Header::Absent;
     }
+
+    let is_late_bound = connection.is_late_bound();
+    let max_len = if is_late_bound { hello::MAX_LEN } else { proxy::MAX_LEN };
     // After the backend has closed, such a segment could reuse its SYN cookie. Exempt keepalives that resend one byte.
     let is_early = match is_pending {
         true => segment.seq.lt(first),
         false => {
-            uploaded < UNWRAPPED_BYTES
-                && between(segment.seq, first - proxy::MAX_LEN as u32, first - 2)
+            uploaded < UNWRAPPED_BYTES && between(segment.seq, first - max_len as u32, first - 2)
         }
     };
     if is_early && segment.end != segment.seq {
-        Header::Forged
+        if is_late_bound { Header::Consumed } else { Header::Forged }
     } else if is_pending && flags.ack() && segment.seq.le(first) {
         Header::Precedes
     } else {

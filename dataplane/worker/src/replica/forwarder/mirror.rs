@@ -10,7 +10,7 @@
 use arrayvec::ArrayVec;
 use contract::PeerIndex;
 use engine::seq::SeqNumber;
-use engine::shard::{Forwarded, Input, Origin, Shard};
+use engine::shard::{ForwardedRef, Input, Origin, Shard};
 
 use crate::flow_cache::{Partition, Progress, Record};
 use crate::io::Io;
@@ -44,19 +44,20 @@ impl Mirror {
     /// Makes a connection's record match the shard, and returns the record if it is live.
     fn update(&mut self, id: u32, shard: &Shard) -> Option<Record<'_>> {
         let record = self.records.record(id)?;
-        let is_established = |connection: &&Forwarded| {
+        let is_established = |connection: &ForwardedRef<'_>| {
             !connection.is_half_open()
                 && !connection.is_closed()
                 && !connection.is_unproven()
                 && connection.introduced_at().is_none()
         };
-        match (shard.forwarded().get(id).filter(is_established), record.is_live()) {
+        match (shard.forwarded().connection(id).filter(is_established), record.is_live()) {
             (Some(connection), false) => {
                 let acked = shard.forwarded().total(id).acked;
                 let progress =
                     [0, 1].map(|side| Progress { acked: acked[side], sent: acked[1 - side] });
                 record.mirror(
                     [&connection.client, &connection.backend],
+                    connection.offsets(),
                     progress,
                     connection.first_byte(),
                 );

@@ -3,11 +3,13 @@
 //!
 //! `burst` forwards the common case.
 //! `tracker` interprets each packet and decides when a connection has ended. `notices` handles the tracker's timers and
-//! logs its changes, and `packets` builds the outgoing packets. In routed mode, `mirror` lets every node forward.
+//! logs its changes, and `packets` builds the outgoing packets. `late_bound` handles connections that began as relays.
+//! In routed mode, `mirror` lets every node forward.
 
 mod burst;
 mod ending;
 mod header;
+mod late_bound;
 mod mirror;
 mod notices;
 mod packets;
@@ -24,6 +26,7 @@ use engine::wire::plain::Plain;
 use engine::wire::readdress::limit_segments;
 use engine::wire::segment::Segment;
 use engine::wire::{Checksums, ethernet, ipv6};
+use replication::Lsn;
 
 use crate::flow_cache::Partition;
 use crate::io::Io;
@@ -31,11 +34,12 @@ use crate::nic::{Frame, Nic, RxChecksum};
 
 use super::Stepper;
 use super::shards::{Slot, Waiting};
+use late_bound::{client_side, quoted_seq};
 pub(crate) use mirror::Mirror;
 pub(super) use packets::send_generated;
 use packets::{
-    Sender, forward, forward_error, forward_error_unchanged, forward_held, forward_unchanged,
-    forward_with_header,
+    Sender, acknowledge_header, forward, forward_error, forward_error_unchanged, forward_held,
+    forward_translated, forward_unchanged, forward_with_header,
 };
 use tracker::Disposition;
 pub(crate) use tracker::Tracker;
@@ -78,7 +82,7 @@ impl<N: Nic> Stepper<N> {
             let records = cache
                 .filter(|_| !is_sampled)
                 .map(|cache| Partition::new(cache, slot.index, shards));
-            slot.tracker.begin(now, &slot.shard, shards, records, is_sampled);
+            slot.tracker.begin(now, &slot.shard, shards, self.log.lsn, records, is_sampled);
             if slot.shard.forwarded().is_empty() {
                 continue;
             }
@@ -131,13 +135,16 @@ impl<F: Frame> Slot<F> {
         io: &mut Io<N>,
     ) -> Option<F> {
         let bytes = &frame.bytes()[ethernet::HEADER_LEN..];
-        let Ok(segment) = Segment::parse(bytes, Checksums::Trusted) else { return Some(frame) };
-        let Some(connection) = self.shard.forwarded().get(origin.id) else { return Some(frame) };
+        let Ok(mut segment) = Segment::parse(bytes, Checksums::Trusted) else { return Some(frame) };
+        let Some(connection) = &self.shard.forwarded().connection(origin.id) else {
+            return Some(frame);
+        };
+        (segment.seq, segment.ack) = client_side(connection, origin, (segment.seq, segment.ack));
 
         let verdict = self.tracker.observe(now_us, origin, &segment, &self.shard);
         for (side, reset) in verdict.resets.into_iter().enumerate() {
             if may_reset && let Some(seq) = reset {
-                Sender { now_us, from, connection, io }.reset(side, seq);
+                Sender::new(now_us, from, connection, io).reset(side, seq);
             }
         }
         match verdict.disposition {
@@ -146,13 +153,21 @@ impl<F: Frame> Slot<F> {
                 io.counters.drop_forwarded_answer += 1;
                 return None;
             }
+            Disposition::AcknowledgeHeader => {
+                io.counters.drop_forwarded_answer += 1;
+                acknowledge_header(now_us, from, &segment, connection, io);
+                return None;
+            }
             _ => {}
         }
 
         // The backend has a socket now, or the client's RST would overtake its data.
         let ends_wait =
             if origin.from_backend { !segment.flags.syn() } else { segment.flags.rst() };
-        if ends_wait && connection.introduced_at().is_some() && !connection.is_closed() {
+        let has_waited = connection.introduced_at().is_some()
+            && !connection.is_closed()
+            && verdict.disposition != Disposition::AwaitConfirmation;
+        if ends_wait && has_waited {
             forward_held(now_us, from, connection, io);
         }
 
@@ -171,6 +186,11 @@ impl<F: Frame> Slot<F> {
         }
 
         match verdict.disposition {
+            Disposition::AwaitConfirmation => io.held.hold(now_us, frame, ip_len, connection),
+            Disposition::Forward if connection.is_late_bound() => {
+                let side = origin.from_backend.into();
+                forward_translated(now_us, from, frame, ip_len, side, connection, io)
+            }
             Disposition::Forward => {
                 forward_packet(now_us, from, frame, ip_len, origin, connection, io)
             }
@@ -194,7 +214,9 @@ impl<F: Frame> Slot<F> {
         let Some(origin) = self.shard.forwarded().find_flow(&error.flow) else {
             return Some(frame);
         };
-        let Some(connection) = self.shard.forwarded().get(origin.id) else { return Some(frame) };
+        let Some(connection) = self.shard.forwarded().connection(origin.id) else {
+            return Some(frame);
+        };
         if connection.is_direct() {
             forward_error_unchanged(now_us, from, frame, connection.backend.remote.addr, io);
         } else if connection.is_unproven()
@@ -204,14 +226,18 @@ impl<F: Frame> Slot<F> {
             io.counters.drop_forwarded_answer += 1;
         } else {
             let flow = if origin.from_backend { &connection.client } else { &connection.backend };
-            forward_error(now_us, from, frame, packet, flow, io);
+            let seq = quoted_seq(&connection, origin, error);
+            forward_error(now_us, from, frame, packet, (flow, seq), io);
         }
         None
     }
 
     /// Starts tracking the connections that a step has opened for the first `count` queued frames, except refused ones.
-    pub(super) fn track_forwarded(&mut self, now_us: u64, count: usize, refused: u64) {
+    /// The step was logged at `lsn`.
+    pub(super) fn track_forwarded(&mut self, now_us: u64, count: usize, refused: u64, lsn: Lsn) {
         let Self { tracker, shard, waiting, .. } = self;
+        tracker.track_bound(shard, lsn);
+
         let unmatched = waiting[..count]
             .iter()
             .enumerate()

@@ -163,7 +163,7 @@ impl<F: Frame> Slot<F> {
 
         self.tracker.drop_connection(id);
         if !self.shard.forwarded().is_queued(before) {
-            Sender { now_us, from, connection: before, io }.refuse();
+            Sender { now_us, from, connection: before, offsets: None, io }.refuse();
         } else if let Some(syn) = self.tracker.take_syn(id, before.first_byte()) {
             self.queue_syn(now_us, &syn, io);
         }
@@ -181,7 +181,7 @@ impl<F: Frame> Slot<F> {
         // The tracker must see the endpoints' replies.
         self.tracker.reclaim(now_us, id);
 
-        let mut sender = Sender { now_us, from, connection, io };
+        let mut sender = Sender::new(now_us, from, connection, io);
         match notice {
             Notice::QuickProbe | Notice::Keepalive => {
                 sender.probe_endpoints(self.tracker.probe(now_us, notice, connection));

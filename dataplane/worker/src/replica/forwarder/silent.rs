@@ -11,6 +11,7 @@ use engine::wire::icmp_error::IcmpError;
 use engine::wire::segment::Segment;
 use engine::wire::{Checksums, ethernet};
 
+use super::late_bound::{client_side, quoted_seq};
 use super::tracker::Observed;
 use crate::io::Io;
 use crate::nic::{Frame, Nic};
@@ -108,8 +109,10 @@ impl<N: Nic> Replica<N> {
 
 impl<F> Slot<F> {
     fn continued_by(&mut self, now_us: u64, packet: &[u8]) -> Option<Origin> {
-        let segment = Segment::parse(packet, Checksums::Trusted).ok()?;
+        let mut segment = Segment::parse(packet, Checksums::Trusted).ok()?;
         let origin = self.shard.forwarded().find(&segment)?;
+        let connection = self.shard.forwarded().connection(origin.id)?;
+        (segment.seq, segment.ack) = client_side(&connection, origin, (segment.seq, segment.ack));
         let observed = Observed::of(origin.from_backend, &segment);
 
         let continues = !self.leads_to_writer(origin.id)
@@ -119,9 +122,13 @@ impl<F> Slot<F> {
 
     /// Returns whether an ICMP error concerns a segment that a silent node has forwarded.
     pub(in crate::replica) fn expects_error(&mut self, now_us: u64, error: &IcmpError) -> bool {
-        self.shard.forwarded().find_flow(&error.flow).is_some_and(|origin| {
-            !self.leads_to_writer(origin.id) && self.tracker.is_in_flight(now_us, origin, error.seq)
-        })
+        let forwarded = self.shard.forwarded();
+        let Some(origin) = forwarded.find_flow(&error.flow) else { return false };
+        let seq = match forwarded.connection(origin.id) {
+            Some(connection) if origin.from_backend => quoted_seq(&connection, origin, error),
+            _ => error.seq,
+        };
+        !self.leads_to_writer(origin.id) && self.tracker.is_in_flight(now_us, origin, seq)
     }
 
     fn leads_to_writer(&self, id: u32) -> bool {

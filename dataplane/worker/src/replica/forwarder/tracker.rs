@@ -6,10 +6,12 @@
 //! | `state`, `phase` | the transition table, and the data of each state |
 //! | `segments`, `track` | the verdict on a segment, and the sequence numbers |
 //! | `opening`, `cookies` | the handshake, and backends that hold a connection only as a SYN cookie |
+//! | `binding` | connections that began as relays |
 //! | `timers`, `probes`, `resets` | what the node sends on its own |
 //! | `proof`, `continuity` | entries that another primary may have replaced |
 //! | `traffic`, `offload` | the reports, and the exchange with the kernel's fast path |
 
+mod binding;
 mod continuity;
 mod cookies;
 mod offload;
@@ -31,7 +33,7 @@ use arrayvec::ArrayVec;
 use engine::addr::Flow;
 use engine::shard::{ForwardChange, Forwarded, ForwardedRef, Origin, Shard};
 use engine::time::Instant;
-use engine::wire::plain::Plain;
+use engine::wire::offsets::Offsets;
 use replication::Lsn;
 
 use super::super::encoding::MAX_CHANGES;
@@ -46,7 +48,7 @@ pub(super) use resets::Teardown;
 pub(super) use segments::Disposition;
 use state::State;
 use timers::{AUDIT_DELAY_US, AUDIT_INTERVAL_US};
-pub(super) use track::{BACKEND, CLIENT, Observed, between};
+pub(super) use track::{BACKEND, CLIENT, Extent, Observed, between};
 use track::{Confidence, Track};
 
 const REPORT_INTERVAL_US: u64 = 1_000_000;
@@ -61,6 +63,8 @@ pub(crate) struct Tracker {
     /// IDs of closed connections, oldest first.
     lingering: VecDeque<u32>,
     copies: SynCopies,
+    /// The late-bound connections whose step the backups may lack.
+    unconfirmed: Vec<binding::Unconfirmed>,
     proofs: proof::ProofCounts,
     offload: Option<Offload>,
     /// Whether most packets of open connections arrive only as [samples](super::mirror).
@@ -98,12 +102,13 @@ pub(crate) struct Tracker {
 
 impl Tracker {
     /// Starts tracking when this node becomes active. The logged sequence numbers may be stale, and
-    /// are corrected by the traffic. The group has `shards` shards.
+    /// are corrected by the traffic. The group has `shards` shards, and the log continues at `lsn`.
     pub fn begin(
         &mut self,
         now: Now,
         shard: &Shard,
         shards: u16,
+        lsn: Lsn,
         records: Option<Partition>,
         is_sampled: bool,
     ) {
@@ -138,6 +143,9 @@ impl Tracker {
 
             match track.state() {
                 State::Unproven => self.unlisted = 0..count as u32,
+                State::Binding if let Some(connection) = shard.forwarded().connection(id) => {
+                    self.await_confirmation(&connection, lsn)
+                }
                 State::Closed => self.lingering.push_back(id),
                 State::Aborted => self.unreset = 0..count,
                 state if is_sampled && state.is_open() => track.start_sampling(),
@@ -152,9 +160,19 @@ impl Tracker {
         let (_, capacity) = shard.forwarded().entries();
         self.tracks.reserve(capacity.saturating_sub(self.tracks.len()));
         self.lingering.reserve(capacity.saturating_sub(self.lingering.len()));
+        self.unconfirmed.reserve(capacity.saturating_sub(self.unconfirmed.len()));
         if capacity > 0 {
             self.copies.reserve();
         }
+    }
+
+    /// Returns the track of an ID that may never have been used.
+    #[inline]
+    fn track_mut(&mut self, id: u32) -> &mut Track {
+        if self.tracks.len() <= id as usize {
+            self.tracks.resize(id as usize + 1, Track::default());
+        }
+        &mut self.tracks[id as usize]
     }
 
     #[inline(always)]
@@ -171,11 +189,12 @@ impl Tracker {
         now_us: u64,
         origin: Origin,
         connection: &Forwarded,
-        segment: &Plain<'_>,
+        offsets: Option<&Offsets>,
+        segment: Extent,
     ) -> bool {
         let Some(track) = self.tracks.get_mut(origin.id as usize) else { return false };
         if let Some(offload) = &mut self.offload {
-            return offload.advance(now_us, origin, track, connection, segment);
+            return offload.advance(now_us, origin, track, (connection, offsets), segment);
         }
         track.advance(now_us, origin.from_backend, segment)
     }

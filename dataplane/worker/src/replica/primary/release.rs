@@ -11,12 +11,25 @@ use crate::replica::Stepper;
 use crate::replica::routed::Routed;
 
 impl<N: Nic> Stepper<N> {
-    /// Releases the gated packets whose log has been confirmed.
+    /// Releases the gated packets and the late-bound connections whose log has been confirmed.
+    #[inline]
     pub fn release(&mut self, now_us: u64, routed: Option<&mut Routed<N::Frame>>, io: &mut Io<N>) {
-        let Io { ports: Ports { lan, .. }, counters, recorder, rings, .. } = io;
-        if self.log.gate.is_empty() || lan.free_space() < self.log.gate.len() {
-            return;
+        if !self.log.gate.is_empty() {
+            if io.ports.lan.free_space() < self.log.gate.len() {
+                return;
+            }
+            self.release_packets(now_us, routed, io);
         }
+        self.open_confirmed(now_us, io);
+    }
+
+    fn release_packets(
+        &mut self,
+        now_us: u64,
+        routed: Option<&mut Routed<N::Frame>>,
+        io: &mut Io<N>,
+    ) {
+        let Io { ports: Ports { lan, .. }, counters, recorder, rings, .. } = io;
         let by_all = self.log.confirmed_by_all();
         let needs_majority = self.log.gate.len_of(GateQueue::Majority) > 0;
         let by_majority = if needs_majority { self.log.confirmed_by_majority() } else { by_all };

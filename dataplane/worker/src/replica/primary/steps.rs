@@ -250,7 +250,7 @@ impl<N: Nic> Stepper<N> {
 
         let slot = &mut self.shards.slots[index];
         if !slot.shard.forwarded().is_empty() {
-            slot.track_forwarded(now.local_us, count, refused);
+            slot.track_forwarded(now.local_us, count, refused, self.log.lsn);
         }
 
         let rx_ns = (count > 0).then_some(slot.waiting_since_ns);

@@ -61,7 +61,7 @@ impl Tracker {
         let will_retransmit =
             client.sent.gt(connection.first_byte()) && client.reset == Reset::None;
         let has_passed_later_segments = track.sight == Sight::BothDirections
-            && connection.introduced_at().is_none()
+            && (connection.introduced_at().is_none() || connection.is_late_bound())
             && open.handling != Handling::CookieRetried;
 
         let is_withheld = is_from_listener
@@ -111,6 +111,10 @@ impl Tracker {
 
         let is_empty = seq == end;
         if connection.introduced_at().is_some() && !self.backend_has_socket(connection) {
+            let phase = &mut self.tracks[connection.id() as usize].phase;
+            if phase.retries_cookie() {
+                phase.set_handling(Handling::CookieRetried);
+            }
             return Some(if is_empty { Disposition::RepeatHandshake } else { Disposition::Hold });
         }
 

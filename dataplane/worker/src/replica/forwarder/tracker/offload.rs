@@ -6,12 +6,15 @@
 //! seen every packet.
 
 use engine::shard::{Forwarded, Origin};
-use engine::wire::plain::Plain;
+use engine::wire::offsets::Offsets;
 
 use super::Tracker;
-use super::track::{Confidence, Track};
+use super::track::{Confidence, Extent, Track};
 use crate::counters::Counters;
 use crate::flow_cache::{Partition, Progress, Record};
+
+/// A connection, and its offsets if it is late-bound.
+pub(super) type Translation<'a> = (&'a Forwarded, Option<&'a Offsets>);
 
 #[derive(Debug)]
 pub(super) struct Offload {
@@ -37,8 +40,8 @@ impl Offload {
         now_us: u64,
         origin: Origin,
         track: &mut Track,
-        connection: &Forwarded,
-        segment: &Plain<'_>,
+        connection: Translation<'_>,
+        segment: Extent,
     ) -> bool {
         self.pull(now_us, origin.id, track);
         let is_tracked = track.advance(now_us, origin.from_backend, segment);
@@ -58,14 +61,15 @@ impl Offload {
     }
 
     /// Offloads or reclaims a connection after the tracker has handled one of its packets.
-    pub fn push(&mut self, now_us: u64, id: u32, track: &mut Track, connection: &Forwarded) {
+    pub fn push(&mut self, now_us: u64, id: u32, track: &mut Track, translation: Translation<'_>) {
+        let (connection, offsets) = translation;
         let Some(record) = self.records.record(id) else { return };
         if !track.phase.has_shortcut() || !track.sees_backend() {
             self.reclaim(now_us, id, track);
         } else if record.is_live() {
             record.publish(track.progress());
         } else {
-            record.insert([&connection.client, &connection.backend], track.progress());
+            record.insert([&connection.client, &connection.backend], offsets, track.progress());
         }
     }
 

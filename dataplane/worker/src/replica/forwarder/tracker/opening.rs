@@ -145,15 +145,13 @@ impl Tracker {
         let id = connection.id();
         if connection.first_byte() != syn.seq + 1
             || !connection.is_half_open()
+            || connection.is_late_bound()
             || self.is_removed(id)
         {
             return;
         }
 
-        if self.tracks.len() <= id as usize {
-            self.tracks.resize(id as usize + 1, Track::default());
-        }
-        let track = &mut self.tracks[id as usize];
+        let track = self.track_mut(id);
         let end = syn.seq + syn.len_seq();
         let is_new = track.state() == State::Vacant;
         if is_new {
@@ -164,8 +162,7 @@ impl Tracker {
             return;
         }
 
-        let lacks_copy = is_new || self.copies.position(id, syn.seq + 1).is_none();
-        if lacks_copy && track.sees_backend() {
+        if track.sees_backend() && (is_new || self.copies.position(id, syn.seq + 1).is_none()) {
             self.keep_copy(now_us, connection, syn);
         }
     }

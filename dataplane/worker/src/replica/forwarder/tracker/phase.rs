@@ -10,6 +10,7 @@ pub(super) enum Phase {
     #[default]
     Vacant,
     Opening(Opening),
+    Binding,
     Unproven(Unproven),
     Open(Open),
     Aborted(Aborted),
@@ -78,6 +79,7 @@ impl Phase {
         match self {
             Phase::Vacant => State::Vacant,
             Phase::Opening(opening) => opening.state,
+            Phase::Binding => State::Binding,
             Phase::Unproven(_) => State::Unproven,
             Phase::Open(open) if open.is_half_closed => State::HalfClosed,
             Phase::Open(_) => State::Established,
@@ -103,6 +105,7 @@ impl Phase {
         let now = Tick::at(now_us);
         match state {
             State::Vacant => Phase::Vacant,
+            State::Binding => Phase::Binding,
             State::SynSent | State::Refused | State::SynReceived | State::Uncertain => {
                 Phase::Opening(Opening {
                     state,
@@ -182,7 +185,7 @@ impl Phase {
 
     pub fn idle_us(&self, now_us: u64) -> u64 {
         match self {
-            Phase::Vacant | Phase::Aborted(_) => 0,
+            Phase::Vacant | Phase::Binding | Phase::Aborted(_) => 0,
             Phase::Opening(opening) => opening.syn_at.age_us(now_us),
             Phase::Unproven(unproven) => unproven.first_probed_at.age_us(now_us),
             Phase::Open(open) => open.active_at.age_us(now_us),

@@ -61,7 +61,7 @@ impl Track {
     /// Returns the notice that is due for the connection, if any.
     pub fn due(&self, now_us: u64, id: u32, shard: &Shard) -> Option<Notice> {
         match &self.phase {
-            Phase::Vacant | Phase::Closed { .. } => None,
+            Phase::Vacant | Phase::Binding | Phase::Closed { .. } => None,
             Phase::Aborted(aborted) => self.due_while_aborted(now_us, aborted),
             Phase::Unproven(unproven) => {
                 self.due_while_unproven(now_us, unproven, &shard.forwarded().connection(id)?)

@@ -25,6 +25,10 @@ pub(in crate::replica::forwarder) enum Disposition {
     RepeatHandshake,
     /// Send the PROXY header, and hold the segment until the backend has responded.
     Hold,
+    /// Hold the segment until the backups have confirmed the late binding, and then decide again.
+    AwaitConfirmation,
+    /// Drop the segment, and acknowledge the PROXY header that the node has consumed from its client.
+    AcknowledgeHeader,
     Drop,
     /// Queue the SYN for the shard's next step.
     Step,
@@ -82,7 +86,11 @@ impl Tracker {
             self.reject(&observed, &connection)
         } else if (is_removed || is_late_reply || is_late_write) && !is_client_syn {
             Disposition::Drop.into()
-        } else if track.state() == State::Unproven
+        } else if connection.is_late_bound()
+            && let Some(disposition) = self.screen_late_bound(now_us, id, &observed)
+        {
+            disposition.into()
+        } else if self.tracks[id as usize].state() == State::Unproven
             && let Some(verdict) = self.examine(now_us, &observed, segment, &connection)
         {
             verdict
@@ -91,7 +99,8 @@ impl Tracker {
         };
 
         if let Some(offload) = &mut self.offload {
-            offload.push(now_us, id, &mut self.tracks[id as usize], &connection);
+            let track = &mut self.tracks[id as usize];
+            offload.push(now_us, id, track, (&connection, connection.offsets()));
         }
         verdict
     }
@@ -114,6 +123,7 @@ impl Tracker {
         let header = header::classify(&mut observed, connection, uploaded);
         let disposition = match header {
             Header::Forged => return Disposition::Drop.into(),
+            Header::Consumed => return Disposition::AcknowledgeHeader.into(),
             Header::Precedes => Disposition::ForwardAfterHeader,
             Header::Unacknowledged => Disposition::ForwardWithFirstByteAcked,
             Header::Absent | Header::Acknowledged => Disposition::Forward,

@@ -9,6 +9,7 @@
 //! |---|---|---|
 //! | `SynSent`, `Refused` | INIT | the last backend's `connect_timeout_ms` |
 //! | `SynReceived`, `Uncertain` | INIT | 65 s; a direct connection 10 s |
+//! | `Binding` | none | the confirmation of the log |
 //! | `Established` | ESTABLISHED, and TRANS while it is probed | `idle_timeout_s`, or unanswered keepalive probes |
 //! | `HalfClosed` | C FIN RCV, S FIN RCV | same as `Established` |
 //! | `Unproven` | none | same as `Established` |
@@ -31,6 +32,8 @@ pub(super) enum State {
     SynReceived,
     /// The handshake's progress is unknown: it began on another node, or the backend has sent two different SYN-ACKs.
     Uncertain,
+    /// The shard has [bound](super::binding) the connection late, and the backups have yet to confirm that.
+    Binding,
     /// The entry may be outdated, and carries no data without a [proof](super::proof).
     Unproven,
     Established,
@@ -95,7 +98,7 @@ impl State {
             (Vacant, Syn | NewSyn) => (self, Action::Step),
             (Vacant, _) => (self, Action::Forward),
 
-            (Aborted | Unproven, _) => (self, Action::Drop),
+            (Aborted | Binding | Unproven, _) => (self, Action::Drop),
 
             (Closed, Syn | NewSyn) => (self, Action::Replace),
             (Closed, _) => (self, Action::Forward),

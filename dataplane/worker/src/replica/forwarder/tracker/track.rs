@@ -44,6 +44,23 @@ impl Observed {
     }
 }
 
+/// The fields of a common-case segment that the shortcut needs.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::replica::forwarder) struct Extent {
+    pub seq: SeqNumber,
+    pub ack: SeqNumber,
+    pub len: u32,
+    pub is_fin: bool,
+}
+
+impl Extent {
+    #[inline(always)]
+    pub fn of(segment: &Plain<'_>) -> Extent {
+        let len = segment.payload.len() as u32;
+        Extent { seq: segment.seq(), ack: segment.ack(), len, is_fin: segment.fin() }
+    }
+}
+
 /// The tracked state of one endpoint of a connection.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct EndpointState {
@@ -149,6 +166,18 @@ impl Track {
         track
     }
 
+    /// Creates the state for a connection that was just bound late. `sent` follows the client's last byte.
+    pub fn bound(connection: &ForwardedRef<'_>, sent: SeqNumber) -> Track {
+        let acked = connection.reported().acked;
+        let endpoint =
+            |acked, sent| EndpointState { acked, sent, seen: true, ..EndpointState::default() };
+        Track {
+            endpoints: [endpoint(acked[CLIENT], sent), endpoint(acked[BACKEND], acked[CLIENT])],
+            phase: Phase::Binding,
+            ..Track::default()
+        }
+    }
+
     /// Reconstructs a connection's state from what the previous primary has logged.
     pub fn inherited(now_us: u64, idle_us: u64, connection: &ForwardedRef<'_>) -> Track {
         let sight = Sight::of(connection);
@@ -164,6 +193,7 @@ impl Track {
             Some(CLIENT) if sight == Sight::ClientOnly => State::HalfClosed,
             _ if connection.is_closed() => State::Closed,
             _ if connection.pause_us().is_some() => State::Refused,
+            _ if connection.is_half_open() && connection.is_late_bound() => State::Binding,
             _ if connection.is_half_open() => State::Uncertain,
             Some(_) => State::HalfClosed,
             None => State::Established,
@@ -248,8 +278,8 @@ impl Track {
     ///
     /// The checksum is not verified, so if both directions are visible, no number advances beyond the data seen.
     #[inline(always)]
-    pub fn advance(&mut self, now_us: u64, from_backend: bool, segment: &Plain<'_>) -> bool {
-        if !self.phase.has_shortcut() || segment.fin() {
+    pub fn advance(&mut self, now_us: u64, from_backend: bool, segment: Extent) -> bool {
+        if !self.phase.has_shortcut() || segment.is_fin {
             return false;
         }
         if !self.sees_backend() {
@@ -259,14 +289,14 @@ impl Track {
         let from = usize::from(from_backend);
         let sender = self.endpoints[from];
         let receiver = self.endpoints[usize::from(!from_backend)];
-        let ack = segment.ack();
+        let ack = segment.ack;
         if !between(ack, sender.acked, receiver.sent)
-            || !between(segment.seq(), receiver.acked, sender.sent)
+            || !between(segment.seq, receiver.acked, sender.sent)
         {
             return false;
         }
 
-        let sent = sender.sent.max(segment.seq() + segment.payload.len() as u32);
+        let sent = sender.sent.max(segment.seq + segment.len);
         if ack != sender.acked || sent != sender.sent {
             self.phase.record_activity(now_us);
             self.bytes[from] += i64::from(ack.0.wrapping_sub(sender.acked.0));
@@ -277,18 +307,18 @@ impl Track {
     }
 
     #[inline(always)]
-    fn advance_client_only(&mut self, now_us: u64, segment: &Plain<'_>) -> bool {
-        if segment.seq() != self.endpoints[CLIENT].sent {
+    fn advance_client_only(&mut self, now_us: u64, segment: Extent) -> bool {
+        if segment.seq != self.endpoints[CLIENT].sent {
             return false;
         }
 
-        let newly_acked = segment.ack() - self.endpoints[CLIENT].acked;
-        let len = segment.payload.len() as u32;
+        let newly_acked = segment.ack - self.endpoints[CLIENT].acked;
+        let len = segment.len;
         if newly_acked != 0 || len != 0 {
             self.phase.record_activity(now_us);
-            self.endpoints[CLIENT].acked = segment.ack();
-            self.endpoints[CLIENT].sent = segment.seq() + len;
-            self.endpoints[BACKEND].acked = segment.seq() + len;
+            self.endpoints[CLIENT].acked = segment.ack;
+            self.endpoints[CLIENT].sent = segment.seq + len;
+            self.endpoints[BACKEND].acked = segment.seq + len;
             self.bytes[CLIENT] += i64::from(newly_acked);
             self.bytes[BACKEND] += i64::from(len);
         }

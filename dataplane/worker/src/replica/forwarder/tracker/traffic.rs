@@ -89,7 +89,7 @@ impl Tracker {
         let state = match track.state() {
             State::Vacant => return None,
             State::SynSent | State::Refused => tcp::State::SynSent,
-            State::SynReceived | State::Uncertain => tcp::State::SynReceived,
+            State::SynReceived | State::Uncertain | State::Binding => tcp::State::SynReceived,
             State::Established | State::Unproven => tcp::State::Established,
             State::HalfClosed => tcp::State::Closing,
             State::Closed | State::Aborted => tcp::State::TimeWait,
