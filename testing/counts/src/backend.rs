@@ -1,4 +1,5 @@
-//! Simulated relay backends. They respond immediately: to a GET with the small file, and to other data with an echo.
+//! Simulated relay backends. They respond immediately: to a GET with the small file, and to other data or a FIN with
+//! an echo.
 
 use engine::addr::Flow;
 use engine::seq::SeqNumber;
@@ -52,7 +53,7 @@ impl<N> WithBackends<N> {
         else {
             return Some(frame);
         };
-        if segment.flags.syn() || !segment.payload.is_empty() {
+        if segment.len_seq() > 0 {
             let reply = self.reply(&segment);
             self.responses.push(reply);
         }
@@ -65,7 +66,9 @@ impl<N> WithBackends<N> {
         let timestamps = Some(Timestamps { value: 1, echo });
         let mut options = Options { timestamps, ..Options::default() };
         let mut flags = Flags::PSH | Flags::ACK;
-        if segment.flags.syn() {
+        if segment.flags.fin() {
+            flags = Flags::FIN | Flags::ACK;
+        } else if segment.flags.syn() {
             flags = Flags::SYN | Flags::ACK;
             options.mss = Some(1460);
             options.window_scale = Some(7);
@@ -82,7 +85,7 @@ impl<N> WithBackends<N> {
         };
         let response = segment.payload.starts_with(b"GET ").then(|| [HEAD, SMALL_FILE].concat());
         let payload = response.as_deref().unwrap_or(segment.payload);
-        *next += payload.len() as u32 + u32::from(flags.syn());
+        *next += payload.len() as u32 + u32::from(flags.syn() || flags.fin());
         let mut bytes = [0; MAX_HEADER_LEN];
         let len = header.emit(payload.len() as u16, &mut bytes);
         checksum::finish_tcp(&mut bytes[..len], ipv4::HEADER_LEN, &[payload]);

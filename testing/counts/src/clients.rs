@@ -15,8 +15,8 @@ use worker::nic::{BURST, Frame};
 use crate::nic::PoolFrame;
 use crate::node::Node;
 use crate::{
-    DISCARD_PORT, ECHO_PORT, FORWARD_PORT, HTTP_PORT, Meter, RELAY_PORT, REPLAY_PORT, SMALL_FILE,
-    VIP, VMAC,
+    DISCARD_PORT, ECHO_PORT, FORWARD_PORT, HTTP_PORT, LATE_BOUND_PORT, Meter, RELAY_PORT,
+    REPLAY_PORT, SMALL_FILE, VIP, VMAC,
 };
 
 /// The size of a request and of its response, in bytes.
@@ -34,6 +34,8 @@ const WINDOW: u16 = 65_000;
 const FIRST_PORT: u16 = 1024;
 const PORTS: u32 = 50_000;
 const FIRST_HOST: u8 = 110;
+/// How many ports a client uses in turn if it opens a connection for each request.
+const PORT_CYCLE: u32 = 512;
 const PAYLOAD: [u8; FULL_BYTES] = [0x5a; FULL_BYTES];
 /// The request that curl sends for the small file.
 const GET: &[u8] = b"GET /small.txt HTTP/1.1\r\nHost: 10.77.0.100\r\n\
@@ -52,6 +54,12 @@ pub enum Workload {
     RelayBulk,
     /// Sends a request over a forwarded connection to an echo backend. Unit: a request.
     Forward,
+    /// Like `Forward`, over a late-bound connection.
+    LateBound,
+    /// Opens a forwarded connection, sends one request and closes it, in seven packets. Unit: a connection.
+    ForwardConnect,
+    /// Like `ForwardConnect`, with a SYN cookie and late binding.
+    LateBoundConnect,
     /// Fetches the small file from a backend through a relay. Unit: a request.
     RelayHttp,
     /// Fetches the small file through a relay with replay enabled. Unit: a request.
@@ -67,6 +75,10 @@ pub enum Workload {
 impl Workload {
     fn request_bytes(self) -> usize {
         if self == Workload::RelayBulk { FULL_BYTES } else { REQUEST_BYTES }
+    }
+
+    fn is_cycle(self) -> bool {
+        matches!(self, Workload::ForwardConnect | Workload::LateBoundConnect)
     }
 
     fn is_http(self) -> bool {
@@ -109,14 +121,15 @@ pub struct Clients {
 }
 
 impl Clients {
-    /// Creates and establishes `connections` connections. For [`Workload::Connect`], they are opened later.
+    /// Creates and establishes `connections` connections. If the workload opens connections, it does so later.
     ///
     /// # Panics
     /// Panics if the node does not accept the connections.
     pub fn new(work: Workload, connections: u32, node: &mut impl Node) -> Clients {
+        let ports = if work.is_cycle() { PORT_CYCLE } else { 1 };
         let mut clients = Clients {
             work,
-            connections: vec![Connection::default(); connections as usize],
+            connections: vec![Connection::default(); (ports * connections) as usize],
             ready: VecDeque::with_capacity(connections as usize),
             ready_next: Vec::new(),
             input: Vec::with_capacity(2 * BURST),
@@ -124,7 +137,7 @@ impl Clients {
             done: 0,
             now_us: 0,
         };
-        if work == Workload::Connect {
+        if work == Workload::Connect || work.is_cycle() {
             clients.ready.extend(0..connections);
         } else {
             clients.establish(node);
@@ -265,6 +278,7 @@ impl Clients {
             | Workload::Relay
             | Workload::RelayBulk
             | Workload::Forward
+            | Workload::LateBound
             | Workload::Ack => {
                 connection.received = 0;
                 if self.work != Workload::Ack {
@@ -300,6 +314,26 @@ impl Clients {
                 self.send(index, Flags::FIN | Flags::ACK, 0);
             }
             Workload::Connect => self.connect(index),
+            Workload::ForwardConnect | Workload::LateBoundConnect => self.continue_cycle(index),
+        }
+    }
+
+    fn continue_cycle(&mut self, index: u32) {
+        let connection = &mut self.connections[index as usize];
+        connection.ack_sent = connection.expected;
+        if !connection.open {
+            self.connect(index);
+        } else if connection.received == 0 {
+            self.send(index, Flags::PSH | Flags::ACK, REQUEST_BYTES);
+        } else if !connection.finished {
+            self.send(index, Flags::FIN | Flags::ACK, 0);
+        } else {
+            connection.open = false;
+            self.send(index, Flags::ACK, 0);
+            self.done += 1;
+
+            let ports = self.connections.len() as u32;
+            self.ready_next.push((index + ports / PORT_CYCLE) % ports);
         }
     }
 
@@ -327,7 +361,7 @@ impl Clients {
             connection.expected = segment.seq + 1;
             connection.unacknowledged = segment.ack;
             connection.open = true;
-            if self.work != Workload::Connect {
+            if self.work != Workload::Connect && !self.work.is_cycle() {
                 connection.ack_sent = connection.expected;
                 self.send(index, Flags::ACK, 0);
             }
@@ -355,6 +389,7 @@ impl Clients {
             | Workload::Relay
             | Workload::RelayBulk
             | Workload::Forward
+            | Workload::LateBound
             | Workload::Ack => {
                 let complete = connection.received == self.work.request_bytes();
                 self.done += u64::from(complete);
@@ -369,6 +404,10 @@ impl Clients {
             Workload::Connect => {
                 connection.finished |= fin;
                 fin
+            }
+            Workload::ForwardConnect | Workload::LateBoundConnect => {
+                connection.finished |= fin;
+                true
             }
         };
         if ready {
@@ -395,7 +434,8 @@ impl Clients {
             Workload::Http => HTTP_PORT,
             Workload::Relay | Workload::RelayBulk | Workload::RelayHttp => RELAY_PORT,
             Workload::Replay => REPLAY_PORT,
-            Workload::Forward => FORWARD_PORT,
+            Workload::Forward | Workload::ForwardConnect => FORWARD_PORT,
+            Workload::LateBound | Workload::LateBoundConnect => LATE_BOUND_PORT,
             Workload::Rpc | Workload::Ack | Workload::Connect => ECHO_PORT,
         };
         let header = SegmentHeader {

@@ -48,6 +48,8 @@ const RELAY_PORT: u16 = 443;
 const FORWARD_PORT: u16 = 444;
 /// The port of the service that relays connections to the backend with replay.
 const REPLAY_PORT: u16 = 445;
+/// The port of the service that always sends SYN cookies, so that its clients are bound late.
+const LATE_BOUND_PORT: u16 = 446;
 /// The address of the backend.
 const BACKEND: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 250);
 const BACKEND_PORT: u16 = 8443;
@@ -80,6 +82,8 @@ fn shard_config(connections: u32, shards: u16) -> SettingsBuilder {
             ServiceSettings::new("relay", RELAY_PORT, ServiceKind::Relay { pool: 0 }),
             ServiceSettings::new("forward", FORWARD_PORT, ServiceKind::Relay { pool: 1 }),
             ServiceSettings::new("replay", REPLAY_PORT, ServiceKind::Relay { pool: 2 }),
+            ServiceSettings::new("late", LATE_BOUND_PORT, ServiceKind::Relay { pool: 1 })
+                .with(|it| it.cookies_above = 0),
         ];
         it.pools = vec![
             PoolSettings::new("servers", &[Endpoint::new(BACKEND, BACKEND_PORT)]),

@@ -6,8 +6,8 @@
 //!
 //!     cargo run --release -p counts -- --work takeover --connections 100000 --active 1000
 //!
-//! - `--work` is rpc, relay, relay-bulk, forward, http, relay-http, replay, upload, ack, connect, or takeover (by the
-//!   backup of a pair).
+//! - `--work` is rpc, relay, relay-bulk, forward, forward-connect, late-bound, late-bound-connect, http, relay-http,
+//!   replay, upload, ack, connect, or takeover (by the backup of a pair).
 //! - `--node` is engine (a single shard), solo, pair, or log (only the replication log; ignores `--work`).
 //! - `--connections`, `--shards`, `--workers` and `--units` (the total) set the size of the run.
 //! - `--encryption none` disables encryption of the log.
@@ -182,6 +182,9 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Option<Case>, St
             ("--work", "relay-http") => case.work = Workload::RelayHttp,
             ("--work", "replay") => case.work = Workload::Replay,
             ("--work", "forward") => case.work = Workload::Forward,
+            ("--work", "forward-connect") => case.work = Workload::ForwardConnect,
+            ("--work", "late-bound") => case.work = Workload::LateBound,
+            ("--work", "late-bound-connect") => case.work = Workload::LateBoundConnect,
             ("--work", "upload") => case.work = Workload::Upload,
             ("--work", "ack") => case.work = Workload::Ack,
             ("--work", "takeover") => case.kind = Kind::Takeover,
