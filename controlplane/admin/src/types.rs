@@ -161,6 +161,9 @@ pub struct ConnectionCounts {
     /// Connections that have an entry in the connection table.
     pub open: u64,
     pub half_open: u64,
+    /// The [late-bound](ConnMode::LateBound) connections, including those that have just closed.
+    #[serde(default)]
+    pub late_bound: u64,
     /// The value of `cluster.max_connections`.
     pub limit: u64,
     /// The size of the tables, which have headroom above `limit`.

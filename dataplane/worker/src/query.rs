@@ -242,6 +242,8 @@ pub struct ShardSummary {
     pub now_us: u64,
     pub counters: Stats,
     pub memory: MemoryUse,
+    /// The number of late-bound connections, including closed ones.
+    pub late_bound: u32,
     /// The shard's services, in configuration order.
     pub services: Vec<ServiceSummary>,
     /// The counters of each pool and its backends, in configuration order.

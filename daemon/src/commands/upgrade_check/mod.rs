@@ -109,6 +109,7 @@ fn examine(args: &UpgradeCheckArgs, node: &RunningNode, other: &Release) -> Find
         return findings;
     }
 
+    release::examine_connections(&node.status, other, &mut findings);
     if args.peer {
         examine_peer(&node.status, other, &mut findings);
         return findings;

@@ -124,6 +124,17 @@ pub fn examine(status: &Status, other: &Release, findings: &mut Findings) {
     }
 }
 
+/// Reports the connections that the other release cannot restore.
+pub fn examine_connections(status: &Status, other: &Release, findings: &mut Findings) {
+    let count = status.connections.late_bound;
+    if count > 0 && other.versions.log == LAST_LOG {
+        findings.obstacles.push(format!(
+            "{LAST_SERIES} cannot take over late-bound connections, and the node has {count};\n\
+             set forward = false in their pools, reload all nodes, and let the connections end (see `holdfast conns`)"
+        ));
+    }
+}
+
 /// A minor release and its patch releases. Several series have the same format versions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Series {
@@ -200,6 +211,21 @@ mod tests {
             let versions = Versions { log, ..versions::own() };
             let other = Release { series, versions, ..Release::own() };
             assert_obstacle(&findings(VERSION, &other), expected);
+        }
+    }
+
+    #[test]
+    fn late_bound_connections_prevent_only_a_rollback() {
+        for (late_bound, log, expected) in
+            [(3, LAST_LOG, Some("the node has 3")), (0, LAST_LOG, None), (3, LAST_LOG + 1, None)]
+        {
+            let mut status = testing::primary();
+            status.connections.late_bound = late_bound;
+            let other = Release { versions: Versions { log, ..versions::own() }, ..Release::own() };
+
+            let mut findings = Findings::default();
+            examine_connections(&status, &other, &mut findings);
+            assert_obstacle(&findings, expected);
         }
     }
 

@@ -55,6 +55,12 @@ pub fn forwarded_row(shard: u16, listed: &ListedForwarded, cluster: &Cluster) ->
         remote: socket_address(&info.backend.remote),
         stats: ConnStats { bytes_in: bytes_out, bytes_out: bytes_in, ..stats.clone() },
     };
+    let mode = match (info.is_late_bound, is_direct) {
+        (true, _) => ConnMode::LateBound,
+        (_, true) => ConnMode::Direct,
+        _ => ConnMode::Forwarded,
+    };
+
     ConnRow {
         group: None,
         shard,
@@ -63,10 +69,10 @@ pub fn forwarded_row(shard: u16, listed: &ListedForwarded, cluster: &Cluster) ->
         remote: socket_address(&info.client.remote),
         service: info.service_name.clone(),
         stats,
-        client: None,
+        client: info.behind.as_ref().map(socket_address),
         backend: Some(Box::new(backend)),
         forwarded: true,
-        mode: Some(if *is_direct { ConnMode::Direct } else { ConnMode::Forwarded }),
+        mode: Some(mode),
     }
 }
 

@@ -513,6 +513,7 @@ fn connection_counts(summaries: &[Summary], cluster: &Cluster) -> ConnectionCoun
     ConnectionCounts {
         open: shards().map(|shard| u64::from(shard.memory.connections)).sum(),
         half_open: shards().map(|shard| u64::from(shard.memory.half_open)).sum(),
+        late_bound: shards().map(|shard| u64::from(shard.late_bound)).sum(),
         limit: cluster.max_connections.into(),
         capacity: cluster.connection_capacity(),
     }

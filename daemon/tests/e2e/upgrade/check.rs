@@ -12,7 +12,7 @@ use crate::fast_path::Connection;
 use crate::unit::restart_like_systemd;
 
 #[track_caller]
-fn assert_refused(verdict: &Value, expected: &str) {
+pub fn assert_refused(verdict: &Value, expected: &str) {
     let is_expected = |obstacle: &Value| text(obstacle).contains(expected);
     let is_named = items(&verdict["obstacles"]).iter().any(is_expected);
     assert!(verdict["way"] == "none" && is_named, "{verdict}");

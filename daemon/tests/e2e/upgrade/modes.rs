@@ -1,11 +1,15 @@
 //! A pool without a `forward` key, which the last release relays and this one forwards.
 
+use std::io::Write as _;
+
 use harness::{Backend, Lab, text, wait_for};
 
+use super::check::assert_refused;
 use super::{
     Relayed, SLOW_DETECTION, assert_approved, build, check, restart_without_warnings, roll_back,
 };
 use crate::relay::{relay, with_mode};
+use crate::unit::restart_like_systemd;
 
 const BACKEND: &str = "10.77.0.20:9000";
 const KEYLESS: u16 = 8080;
@@ -89,4 +93,44 @@ fn upgraded_node_with_another_file_follows_the_old_primary() {
 
     connections.push(open(&lab, KEYLESS));
     assert_modes(&lab, &connections, &["relayed", "forwarded"]);
+}
+
+#[test]
+fn late_bound_connections_prevent_a_rollback_until_they_end() {
+    let tables = with_mode(KEYLESS, "all", &[BACKEND], "# mode")
+        .replace("[[cluster.pool]]", "proxy_from = '10.77.0.10'\n[[cluster.pool]]");
+    let old = build("last-release");
+    let settings = [SLOW_DETECTION, ("LAB_EXTRA", &tables), ("LAB_HOLDFAST", &old)];
+    let lab = Lab::up_with(&["--host", "--backend"]);
+    let _backend = Backend::echo(&lab, "backend", 9000);
+    lab.start_with(&settings[..2]);
+    lab.settle();
+
+    let open_as_proxy = || {
+        let connection = Relayed::open(&lab, KEYLESS, &[]);
+        (&connection.client).write_all(b"PROXY TCP4 203.0.113.9 192.0.2.1 4000 443\r\n").unwrap();
+        connection.echo("hello");
+        connection
+    };
+    let mut connections = vec![open_as_proxy()];
+    assert_modes(&lab, &connections, &["late-bound"]);
+    assert_eq!(lab.rows("conns", "a")[0]["client"], "203.0.113.9:4000");
+    assert_refused(&check(&lab, "a", &[&old]), "set forward = false");
+
+    // An operator ignores the obstacle.
+    restart_like_systemd(&lab, "b", &settings);
+    assert_refused(&check(&lab, "a", &["--peer"]), "late-bound");
+    assert!(!lab.try_holdfast("switchover", "a", &["--wait"]).status.success());
+    assert!(lab.log("b").contains("invalid PROXY header version in snapshot"));
+    assert_eq!(lab.primary(), "a");
+    connections.push(open_as_proxy());
+    assert_modes(&lab, &connections, &["late-bound"; 2]);
+
+    // The remedy is no change for node b, so it also works in this state.
+    assert!(reload(&lab, "a", "s/^# mode/forward = false/").contains("now apply"));
+    connections = vec![open_as_proxy()];
+    assert_modes(&lab, &connections, &["relayed"]);
+    wait_for("the obstacle to disappear", 60, || check(&lab, "a", &[&old])["way"] == "snapshot");
+    lab.holdfast("switchover", "a", &["--wait"]);
+    connections[0].echo("after the rollback");
 }

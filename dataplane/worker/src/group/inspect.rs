@@ -245,6 +245,7 @@ fn shard_summary<F>(slot: &Slot<F>) -> ShardSummary {
         now_us: shard.now().as_micros(),
         counters: shard.stats().clone(),
         memory: shard.memory(),
+        late_bound: shard.forwarded().late_bound_count(),
         services: services(slot),
         pools: shard
             .pools()
