@@ -28,7 +28,7 @@ pub fn forward(port: u16, rule: &str, addresses: &[&str]) -> String {
     with_mode(port, rule, addresses, "forward = true")
 }
 
-/// Like [`relay`], but with `mode` as the pool's line with the `forward` key.
+/// Like [`relay`], but the line `mode` selects the pool's mode.
 pub fn with_mode(port: u16, rule: &str, addresses: &[&str], mode: &str) -> String {
     let backend = |(index, address): (usize, &&str)| {
         format!("[[cluster.pool.backend]]\nname = \"server-{index}\"\naddress = \"{address}\"\n")

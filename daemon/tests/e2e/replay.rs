@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::relay::relay;
+use crate::relay::{forward, relay, with_mode};
 use crate::upgrade::{build, upgrade};
 use harness::{Lab, VIP, count, wait_for};
 
@@ -90,11 +90,8 @@ fn identical_response_resumes_and_different_one_is_detected() {
 #[test]
 #[ignore = "slow: run with scripts/test --all"]
 fn replay_and_forwarding_survive_an_upgrade() {
-    let pool = |port, key: &str| {
-        relay(port, "swmu", &[BACKEND])
-            .replace("[[cluster.pool]]\n", &format!("[[cluster.pool]]\n{key} = true\n"))
-    };
-    let tables = pool(8080, "replay") + &pool(8081, "forward");
+    let tables =
+        with_mode(8080, "swmu", &[BACKEND], "replay = true") + &forward(8081, "swmu", &[BACKEND]);
     let lab = Lab::up().set("LAB_EXTRA", &tables).with_binary(&build("last-release"));
     let listener =
         lab.as_client(|| TcpListener::bind(BACKEND).expect("cannot bind the listening socket"));
