@@ -30,7 +30,7 @@ fn config() -> String {
 }
 
 /// Builds a TLS ClientHello record with the given server name.
-fn client_hello(name: &str) -> Vec<u8> {
+pub fn client_hello(name: &str) -> Vec<u8> {
     let number = |number: usize| (number as u16).to_be_bytes();
     let len = name.len();
     let name = [&number(len + 3)[..], &[0], &number(len), name.as_bytes()].concat();

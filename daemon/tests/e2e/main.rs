@@ -33,6 +33,7 @@ mod keys;
 mod kills;
 mod lab_config;
 mod lan;
+mod late_binding;
 mod latency;
 mod life;
 mod link_offload;
