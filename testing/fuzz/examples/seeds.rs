@@ -13,9 +13,10 @@ use engine::addr::{Addr, Endpoint, Flow};
 use engine::seq::SeqNumber;
 use engine::settings::ProxyHeader;
 use engine::wire::ethernet::{ETHERTYPE_ARP, ETHERTYPE_IPV4, ETHERTYPE_IPV6, Header, Mac};
+use engine::wire::offsets::Offsets;
 use engine::wire::proxy;
 use engine::wire::tcp::{Flags, Options, Timestamps};
-use engine::wire::{arp, icmpv6, ipv4, ipv6, mld, ndp, udp};
+use engine::wire::{arp, icmpv6, ipv4, ipv6, mld, ndp, tcp, udp};
 use fuzz::engine::action::{Action, Kind};
 use fuzz::forwarding::{CLIENT, CLIENT_V6, VIP, VIP_V6};
 use fuzz::packets::{Segment, fix, icmpv6_header};
@@ -28,6 +29,7 @@ fn main() -> io::Result<()> {
     frames()?;
     frames_over_ipv6()?;
     options()?;
+    translations()?;
     first_bytes()?;
     engine()?;
     snapshots()?;
@@ -246,6 +248,33 @@ fn options() -> io::Result<()> {
         write_seed("options", name, &[&bytes[..len]])?;
     }
     write_seed("options", "unknown", &[&[1, 254, 4, 9, 9, 2, 4, 5, 0xb4, 0]])
+}
+
+fn translations() -> io::Result<()> {
+    let offsets = Offsets {
+        seq: [100, u32::MAX - 999],
+        clock: [7, 70],
+        last_clock: [5_000, 9_000],
+        handshake_ms: 50,
+        sender_scale: [7, 9],
+        receiver_scale: [10, 7],
+    };
+    let words = offsets.to_words().map(u64::to_le_bytes).concat();
+    let write = |name, side: u8, packet: &[u8]| {
+        let segment = &packet[ipv4::HEADER_LEN..];
+        write_seed("translation", name, &[&words, &[side], &1200_u16.to_be_bytes(), segment])
+    };
+
+    let timestamps = Some(Timestamps { value: 6_000, echo: 9_060 });
+    let data = segment(Flags::ACK, Options { timestamps, ..Options::default() }, b"odd");
+    let mut sack = segment(Flags::ACK, Options { timestamps, ..sack_options() }, b"");
+    write("syn", 1, &segment(Flags::SYN, syn_options(), b""))?;
+    write("data", 0, &data)?;
+    write("sack", 1, &sack)?;
+
+    // Moving the first NOP to the end puts every option at an odd offset.
+    sack[ipv4::HEADER_LEN + tcp::HEADER_LEN..].rotate_left(1);
+    write("unaligned", 0, &sack)
 }
 
 fn bytes_of(actions: &[Action]) -> Vec<u8> {
@@ -555,6 +584,14 @@ fn nodes() -> io::Result<()> {
             &[serve.as_flattened(), &action(12, mode, 0, 0), lifecycle.as_flattened()],
         )?;
     }
+    // A SYN cookie with data, the backend's SYN-ACK, data in both directions, and the close.
+    let bound = [(0x18, 9), (0x12, 0), (0x18, 9), (0x18, 9), (0x11, 0), (0x11, 0), (0x10, 0)]
+        .map(|(flags, len)| action(13, flags, len << 8, 0));
+    write_seed(
+        "node",
+        "late-bound",
+        &[serve.as_flattened(), &action(12, 0, 1, 0), bound.as_flattened()],
+    )?;
     let follow = [
         action(5, 1, 1, 0),
         action(8, 0, 0, 0),

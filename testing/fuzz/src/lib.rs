@@ -29,4 +29,5 @@ pub mod snapshot;
 pub mod standby;
 pub mod tls;
 pub mod tls_records;
+pub mod translation;
 pub mod tunnel;

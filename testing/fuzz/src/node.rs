@@ -48,6 +48,8 @@ const LAN_PEERS: [Ipv4Addr; 2] = [Ipv4Addr::new(10, 77, 0, 2), Ipv4Addr::new(10,
 const CONTROL_PORT: u16 = 7400;
 const US: Incarnation = Incarnation(100);
 const PEERS: [Incarnation; 2] = [Incarnation(101), Incarnation(102)];
+/// A forwarding service that always uses SYN cookies, so that its clients are bound late.
+const LATE_PORT: u16 = 85;
 const MTU: u16 = 1500;
 const MAX_ACTIONS: usize = 200;
 
@@ -135,6 +137,8 @@ impl World {
         config.services.extend([
             ServiceSettings::new("echo", 7, ServiceKind::Echo),
             ServiceSettings::new("discard", 9, ServiceKind::Discard),
+            ServiceSettings::new("late", LATE_PORT, ServiceKind::Relay { pool: 1 })
+                .with(|it| it.cookies_above = 0),
         ]);
         let port = |address: Ipv4Addr, peers: [Ipv4Addr; 2]| {
             NetworkConfig::new(
@@ -223,7 +227,7 @@ impl World {
             9 => self.neighbor(action),
             10 => self.icmp_error(action),
             11 => self.other_icmpv6(action),
-            12 => self.deliver(&forwarding::syn(action.a)),
+            12 => self.connect(action),
             13 | 14 => self.reply(action),
             _ => self.idle(action),
         }
@@ -236,6 +240,15 @@ impl World {
     fn deliver(&self, segment: &Segment) {
         let ethertype = if segment.to.addr.is_ipv4() { ETHERTYPE_IPV4 } else { ETHERTYPE_IPV6 };
         self.lan.deliver(frame_to(VMAC, ethertype, &segment.to_bytes()));
+    }
+
+    /// Sends the SYN of the forwarded client `a`. `b` selects late binding.
+    fn connect(&self, action: &Action) {
+        let mut syn = forwarding::syn(action.a);
+        if action.b & 1 == 1 {
+            syn.to.port = LATE_PORT;
+        }
+        self.deliver(&syn);
     }
 
     /// Replies as a client or backend to one of the last segments sent. `a` holds the flags, `b` selects the segment
@@ -258,7 +271,7 @@ impl World {
             ack: ack + (offset[1] << 8),
             flags: Flags(action.a),
             window: 1000,
-            options: Options::default(),
+            options: Options { mss: Flags(action.a).syn().then_some(MTU), ..Options::default() },
             payload: vec![1; usize::from(action.b >> 8)],
         });
     }

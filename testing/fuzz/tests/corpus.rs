@@ -106,5 +106,6 @@ targets! {
     options 500_000
     snapshot 1_000
     tls_records 2_000
+    translation 100_000
     tunnel 10_000
 }
