@@ -57,11 +57,9 @@ impl ForwardContext<'_> {
         bytes[ip_len + ACK_OFFSET..len].copy_from_slice(&header[ACK_OFFSET..]);
         bytes[ip_len + FLAGS_OFFSET] = flags.0;
         // With direct backend return, responses bypass this node and need not fit its MTU.
-        if !connection.is_direct() {
-            limit_segments(
-                &mut bytes[ip_len..len],
-                max_segment(self.base.config, flow.remote.addr),
-            );
+        let max_mss = max_segment(self.base.config, flow.remote.addr);
+        if !connection.is_direct() && syn.options.mss > Some(max_mss) {
+            limit_segments(&mut bytes[ip_len..len], max_mss);
         }
         bytes[ip_len + tcp::CHECKSUM_AT..][..2].fill(0);
 

@@ -310,7 +310,7 @@ impl<N: Nic> Group<N> {
             }
 
             Class::ToNode { flow, packet } => self.monitor.receive(&flow, packet, frame, io),
-            Class::Segment { hash, port, packet, .. } => {
+            Class::Segment { hash, flow, port, packet, .. } => {
                 frame.truncate(packet.end);
                 if !replica.stepper.ownership.serves() {
                     replica.receive_while_inactive(now_us, hash, port, frame, io);
@@ -318,7 +318,7 @@ impl<N: Nic> Group<N> {
                     io.refuse_segment(&replica.stepper.ownership, now_us, &frame, packet);
                 } else if let Some(frame) = replica.unless_stopped(hash, frame, io)
                     && let Some(frame) =
-                        replica.stepper.forward_any(now_us, hash, frame, packet, io)
+                        replica.stepper.forward_any(now_us, (hash, &flow), frame, io)
                 {
                     replica.stepper.route(hash, frame, &replica.directive, io);
                 }

@@ -19,6 +19,7 @@ mod tracker;
 
 use std::ops::Range;
 
+use engine::addr::Flow;
 use engine::shard::{Forwarded, NO_SLOT, Origin};
 use engine::wire::ethernet::Mac;
 use engine::wire::icmp_error::IcmpError;
@@ -50,26 +51,20 @@ impl<N: Nic> Stepper<N> {
         self.shards.slots.iter().any(|slot| !slot.shard.forwarded().is_empty())
     }
 
-    /// Forwards the segment at `packet` within `frame`. Returns the frame if it was not forwarded or needs a step.
+    /// Forwards the verified segment of `flow` in `frame`. Returns the frame if it was not forwarded or needs a step.
     pub fn forward_any(
         &mut self,
         now_us: u64,
-        hash: u32,
+        (hash, flow): (u32, &Flow),
         frame: N::Frame,
-        packet: Range<usize>,
         io: &mut Io<N>,
     ) -> Option<N::Frame> {
         let slot = self.shards.slot_mut(self.shards.of_hash(hash));
         let Some(slot) = slot.filter(|slot| !slot.shard.forwarded().is_empty()) else {
             return Some(frame);
         };
-        let segment = Segment::parse(&frame.bytes()[packet], Checksums::Trusted);
-        match segment.ok().and_then(|segment| slot.shard.forwarded().find(&segment)) {
-            Some(origin) => {
-                slot.forward_tracked(now_us, self.ownership.source, origin, true, frame, io)
-            }
-            None => Some(frame),
-        }
+        let Some(origin) = slot.shard.forwarded().find_flow(flow) else { return Some(frame) };
+        slot.forward_tracked(now_us, self.ownership.source, origin, true, frame, io)
     }
 
     /// Starts forwarding when this node becomes active, beginning with the packets that are already queued. If `is_sampled`
@@ -88,10 +83,10 @@ impl<N: Nic> Stepper<N> {
             }
             slot.screened = 0;
             for Waiting { frame, .. } in std::mem::take(&mut slot.waiting) {
-                let packet = ethernet::HEADER_LEN..frame.bytes().len();
-                let segment = Segment::parse(&frame.bytes()[packet.clone()], Checksums::Trusted);
-                let unforwarded = match segment.map(|segment| segment.hash) {
-                    Ok(hash) => self.forward_any(now_us, hash, frame, packet, io),
+                let segment =
+                    Segment::parse(&frame.bytes()[ethernet::HEADER_LEN..], Checksums::Trusted);
+                let unforwarded = match segment.map(|segment| (segment.hash, segment.flow)) {
+                    Ok((hash, flow)) => self.forward_any(now_us, (hash, &flow), frame, io),
                     Err(_) => Some(frame),
                 };
                 if let Some(frame) = unforwarded {
@@ -135,7 +130,11 @@ impl<F: Frame> Slot<F> {
         io: &mut Io<N>,
     ) -> Option<F> {
         let bytes = &frame.bytes()[ethernet::HEADER_LEN..];
-        let Ok(mut segment) = Segment::parse(bytes, Checksums::Trusted) else { return Some(frame) };
+        let mut segment = match Plain::read(bytes) {
+            Some(plain) => plain.segment(),
+            None if let Ok(segment) = Segment::parse(bytes, Checksums::Trusted) => segment,
+            None => return Some(frame),
+        };
         let Some(connection) = &self.shard.forwarded().connection(origin.id) else {
             return Some(frame);
         };
@@ -181,8 +180,10 @@ impl<F: Frame> Slot<F> {
         if segment.flags.syn() && !connection.is_direct() {
             let packet_len = segment.packet.len();
             let max_mss = self.shard.forwarded().max_segment(&segment.flow.remote.addr);
-            let tcp = &mut frame.bytes_mut()[ethernet::HEADER_LEN..][ip_len..packet_len];
-            limit_segments(tcp, max_mss);
+            if segment.options.mss > Some(max_mss) {
+                let tcp = &mut frame.bytes_mut()[ethernet::HEADER_LEN..][ip_len..packet_len];
+                limit_segments(tcp, max_mss);
+            }
         }
 
         match verdict.disposition {

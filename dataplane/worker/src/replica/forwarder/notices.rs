@@ -114,12 +114,10 @@ impl<N: Nic> Stepper<N> {
         let changes = tracker.changes.clone();
         // The step removes connections that have no backend left, and their clients must then be sent a RST.
         let mut opening: ArrayVec<(u32, Forwarded), MAX_CHANGES> = ArrayVec::new();
-        for &(id, change) in &changes {
-            let is_replaced = changes.contains(&(id, ForwardChange::Ended));
-            let is_listed = opening.iter().any(|(other, _)| *other == id);
+        for &(id, change) in changes.iter() {
             if (change.is_retry() || change == ForwardChange::Unanswered)
-                && !is_replaced
-                && !is_listed
+                && !changes.has(id, |other| other == ForwardChange::Ended)
+                && opening.iter().all(|(other, _)| *other != id)
             {
                 opening.extend(shard.forwarded().get(id).map(|connection| (id, *connection)));
             }

@@ -9,9 +9,11 @@
 //! | `binding` | connections that began as relays |
 //! | `timers`, `probes`, `resets` | what the node sends on its own |
 //! | `proof`, `continuity` | entries that another primary may have replaced |
-//! | `traffic`, `offload` | the reports, and the exchange with the kernel's fast path |
+//! | `changes`, `traffic` | what is logged |
+//! | `offload` | the exchange with the kernel's fast path |
 
 mod binding;
+mod changes;
 mod continuity;
 mod cookies;
 mod offload;
@@ -39,6 +41,7 @@ use replication::Lsn;
 use super::super::encoding::MAX_CHANGES;
 use crate::flow_cache::Partition;
 use crate::replica::stepper::Now;
+use changes::Changes;
 use offload::Offload;
 use opening::SynCopies;
 pub(super) use opening::SynPacket;
@@ -50,6 +53,7 @@ use state::State;
 use timers::{AUDIT_DELAY_US, AUDIT_INTERVAL_US};
 pub(super) use track::{BACKEND, CLIENT, Extent, Observed, between};
 use track::{Confidence, Track};
+pub(super) use traffic::Reports;
 
 const REPORT_INTERVAL_US: u64 = 1_000_000;
 pub(super) const NOTICES_PER_ITERATION: usize = 16;
@@ -76,7 +80,7 @@ pub(crate) struct Tracker {
     /// The last transparent connection to a backend that timed out, and its shard time.
     pub unanswered: Option<(Flow, Instant)>,
     /// Changes that have not been logged yet.
-    pub(super) changes: ArrayVec<(u32, ForwardChange), MAX_CHANGES>,
+    pub(super) changes: Changes,
     /// Connections whose periodic report is due.
     reports_due: ArrayVec<u32, MAX_CHANGES>,
     /// The notices that a client is waiting for.
@@ -211,10 +215,11 @@ impl Tracker {
             track.start_sampling();
         }
 
-        let is_logged = !connection.is_half_open()
-            && !connection.is_unproven()
-            && connection.introduced_at().is_none();
-        track.phase.set_shortcut(is_logged && !guards_cookie && track.is_steady());
+        let is_settled = !connection.is_unproven()
+            && connection.introduced_at().is_none()
+            && !guards_cookie
+            && track.is_steady();
+        track.phase.set_shortcut(is_settled && !connection.is_half_open());
 
         // The previous primary may have seen the other FIN.
         if track.inherited && track.sees_backend() && state == State::HalfClosed && before != state
@@ -224,7 +229,7 @@ impl Tracker {
 
         if before.awaits_backend() && state == State::SynReceived {
             // The client is about to receive this backend's SYN-ACK, so no other backend may be tried.
-            self.changes.retain(|(other, change)| *other != id || !change.is_retry());
+            self.changes.remove(id, ForwardChange::is_retry);
         }
         if state == State::Closed && before != state {
             return self.close(id, before);
@@ -234,11 +239,17 @@ impl Tracker {
         if is_renewed && connection.is_closed() && connection.can_reopen() {
             self.queue_change(id, ForwardChange::Reopened);
         }
-        self.report_state(id, connection);
+
+        // A client's first data follows its ACK before the next step. The scan skips a connection
+        // with the shortcut, so its changes must be in the queue.
+        if self.report_state(id, connection) && is_settled {
+            self.tracks[id as usize].phase.set_shortcut(true);
+        }
     }
 
-    /// Queues the state changes that the shard is missing for an open connection. The scan retries on a full queue.
-    fn report_state(&mut self, id: u32, connection: &Forwarded) {
+    /// Queues the state changes that the shard is missing for an open connection. Returns false if the queue is
+    /// full, and the scan must retry.
+    fn report_state(&mut self, id: u32, connection: &Forwarded) -> bool {
         let state = self.tracks[id as usize].state();
         let confirmation = if connection.is_half_open() {
             Some(ForwardChange::Established)
@@ -249,13 +260,13 @@ impl Tracker {
             && let Some(change) = confirmation
             && !self.queue_change(id, change)
         {
-            return;
+            return false;
         }
 
         // A direct backend's FIN bypasses this node, so the connection stops counting at the client's FIN, as in IPVS.
-        if state == State::HalfClosed && connection.is_direct() && !connection.is_closed() {
-            self.queue_change(id, ForwardChange::Closed);
-        }
+        let is_released =
+            state == State::HalfClosed && connection.is_direct() && !connection.is_closed();
+        !is_released || self.queue_change(id, ForwardChange::Closed)
     }
 
     fn close(&mut self, id: u32, before: State) {
@@ -276,9 +287,8 @@ impl Tracker {
 
     /// Queues a change for the log. Returns false if the queue is full.
     pub fn queue_change(&mut self, id: u32, change: ForwardChange) -> bool {
-        let is_queued =
-            self.changes.contains(&(id, change)) || self.changes.try_push((id, change)).is_ok();
-        if is_queued && matches!(change, ForwardChange::Ended | ForwardChange::Unanswered) {
+        let is_queued = self.changes.insert(id, change);
+        if is_queued && is_removal(change) {
             self.forget(id);
         }
         is_queued
@@ -286,9 +296,7 @@ impl Tracker {
 
     /// Returns whether the connection's removal is queued for the log.
     fn is_removed(&self, id: u32) -> bool {
-        [ForwardChange::Ended, ForwardChange::Unanswered]
-            .iter()
-            .any(|change| self.changes.contains(&(id, *change)))
+        self.changes.has(id, is_removal)
     }
 
     /// Queues a notice. If the queue is full, the connection's timer raises the notice again later.
@@ -309,7 +317,7 @@ impl Tracker {
     /// Forgets a connection that the shard has removed, so that its queued changes cannot affect a reused ID.
     pub fn drop_connection(&mut self, id: u32) {
         self.forget(id);
-        self.changes.retain(|(other, _)| *other != id);
+        self.changes.remove(id, |_| true);
     }
 
     /// Records that a connection is being probed, and returns the probe for each endpoint.
@@ -322,4 +330,8 @@ impl Tracker {
         let may_probe_backend = self.may_probe_backend(connection);
         self.tracks[connection.id() as usize].probe(now_us, notice, may_probe_backend, connection)
     }
+}
+
+fn is_removal(change: ForwardChange) -> bool {
+    matches!(change, ForwardChange::Ended | ForwardChange::Unanswered)
 }

@@ -30,7 +30,7 @@ impl Tracker {
 
         downloaded > 0
             || has_acknowledged
-            || self.changes.contains(&(connection.id(), ForwardChange::HeaderTaken))
+            || self.changes.has(connection.id(), |change| change == ForwardChange::HeaderTaken)
     }
 
     pub(super) fn may_be_cookie(&self, connection: &ForwardedRef<'_>) -> bool {

@@ -297,7 +297,7 @@ impl Tracker {
 
     fn time_out_syn(&mut self, now_us: u64, connection: &ForwardedRef<'_>) {
         let id = connection.id();
-        if self.changes.iter().any(|(other, _)| *other == id) {
+        if self.changes.has(id, |_| true) {
             return;
         }
         let since_loss_us = self.frame_loss_us.map_or(u64::MAX, |at_us| now_us - at_us);

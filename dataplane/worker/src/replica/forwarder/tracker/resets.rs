@@ -110,7 +110,7 @@ impl Tracker {
         let Some(track) = self.tracks.get_mut(id as usize) else { return };
         track.abort(now_us);
 
-        self.changes.retain(|(other, change)| *other != id || !change.is_retry());
+        self.changes.remove(id, ForwardChange::is_retry);
         self.unreset = 0..self.tracks.len();
     }
 

@@ -1,18 +1,19 @@
 //! Reports the traffic of forwarded connections. Byte counts are derived from acknowledgments, so retransmitted data is
 //! counted once, and the next primary can continue counting from the last reported numbers.
 
-use std::mem;
-
 use arrayvec::ArrayVec;
 use engine::shard::{EndReason, ForwardChange, ForwardReport};
 use engine::tcp;
 
+use super::changes::IdFilter;
 use super::state::State;
 use super::track::{BACKEND, CLIENT, Track};
 use super::{MAX_CHANGES, Tracker};
 
 /// The next primary can count only 2 GiB beyond the last report, which a fast connection carries in under a second.
 const MAX_UNREPORTED: i64 = 256 << 20;
+
+pub(in crate::replica::forwarder) type Reports = ArrayVec<(u32, ForwardReport), MAX_CHANGES>;
 
 /// The tracked status of a connection, as shown in listings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,6 +34,12 @@ impl Track {
         self.unreported() != [0; 2] || self.reason != EndReason::Unknown
     }
 
+    fn report(&self) -> ForwardReport {
+        let [bytes_in, bytes_out] = self.unreported();
+        let acked = self.endpoints.map(|end| end.acked);
+        ForwardReport { bytes_in, bytes_out, acked, reason: self.reason }
+    }
+
     /// Returns the number of bytes from and to the client since the last report.
     fn unreported(&self) -> [u64; 2] {
         [BACKEND, CLIENT].map(|receiver| u64::try_from(self.bytes[receiver]).unwrap_or(0))
@@ -45,29 +52,32 @@ impl Tracker {
         !self.reports_due.is_empty() || !self.changes.is_empty()
     }
 
-    /// Returns the connections to report before their changes are logged, and those whose periodic report is due.
-    pub fn take_pending_reports(&mut self) -> [ArrayVec<u32, MAX_CHANGES>; 2] {
-        use ForwardChange::{Closed, Ended};
-        let changing = self
-            .changes
-            .iter()
-            .filter(|(_, change)| change.is_confirmation() || matches!(change, Closed | Ended));
-        [changing.map(|(id, _)| *id).collect(), mem::take(&mut self.reports_due)]
+    /// Adds the reports that must precede the queued changes. A confirmation needs one even
+    /// without traffic, for the sequence numbers after the handshake.
+    pub(in crate::replica::forwarder) fn reports_before_changes(&self, reports: &mut Reports) {
+        let mut listed = IdFilter::default();
+        for &(id, change) in self.changes.iter() {
+            let Some(track) = self.tracks.get(id as usize) else { continue };
+            let is_end = matches!(change, ForwardChange::Closed | ForwardChange::Ended);
+            let is_needed = change.is_confirmation() || is_end && track.has_unreported();
+            // A connection may be confirmed, closed and removed in one record.
+            let is_listed =
+                || listed.may_contain(id) && reports.iter().any(|(other, _)| *other == id);
+            if is_needed && !is_listed() {
+                listed.insert(id);
+                reports.push((id, track.report()));
+            }
+        }
     }
 
-    /// Returns a connection's report if there is anything new, including the sequence numbers after its handshake.
-    pub fn report_of(&self, id: u32) -> Option<ForwardReport> {
-        let track = self.tracks.get(id as usize)?;
-        let [bytes_in, bytes_out] = track.unreported();
-        let report = ForwardReport {
-            bytes_in,
-            bytes_out,
-            acked: track.endpoints.map(|end| end.acked),
-            reason: track.reason,
-        };
-        let is_confirmed =
-            || self.changes.iter().any(|(other, change)| *other == id && change.is_confirmation());
-        (track.has_unreported() || is_confirmed()).then_some(report)
+    /// Takes the periodic reports that are due.
+    pub(in crate::replica::forwarder) fn take_periodic_reports(&mut self, reports: &mut Reports) {
+        for id in self.reports_due.drain(..) {
+            let track = &self.tracks[id as usize];
+            if track.has_unreported() {
+                reports.push((id, track.report()));
+            }
+        }
     }
 
     /// Subtracts the byte counts of reports that have been logged.
