@@ -13,14 +13,15 @@ declare -A LOADS=(
     [down]='1 download'
     [up]='1 upload'
     [crr]='connect-request-response-close'
+    [ecdsa]='TLS handshakes with ECDSA P-256, 32 connections'
     [idle]='no traffic: CPU usage of the busier node'
 )
 
-# family STAGE FUNCTION LOADS DESCRIPTION: each measurement calls FUNCTION with its load.
+# family NAME FUNCTION LOADS DESCRIPTION: each measurement calls FUNCTION with its load. STAGE defaults to NAME.
 family() {
     local load
     for load in $3; do
-        MEASUREMENTS+="$1_$load | $1 | $4, ${LOADS[$load]}"$'\n'
+        MEASUREMENTS+="$1_$load | ${STAGE:-$1} | $4, ${LOADS[$load]}"$'\n'
         eval "measure_$1_$load() { $2 $load; }"
     done
 }

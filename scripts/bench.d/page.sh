@@ -27,6 +27,7 @@ PROXY_COLUMNS=(
 
 page_table 'A pair over net_memif, relative to a single node' "${MEMIF_COLUMNS[@]}"
 page_row memif-forward paired_forward single_forward 'forwarded requests'
+page_row memif-forward-connections through_forward_pair through_forward 'new forwarded connections'
 page_row memif-relay paired_relay single_relay 'relayed requests'
 page_row memif-echo paired_rpc single_rpc 'requests to the echo service'
 page_row memif-connections paired_crr single_crr 'new connections to the echo service'
@@ -61,6 +62,12 @@ page_row host-conntrackd host_forward conntrackd 'host mode'
 page_table 'TLS, relative to the better of nginx and HAProxy' \
     'handshakes|@_ecdsa|ECDSA handshakes' 'requests|@_rpc|requests to the http service' 'download|@_relay|relayed download'
 page_row socket-tls tls_pair 'tls_nginx tls_haproxy' 'packet socket'
+
+page_table 'Routing by TLS server name, relative to the better of nginx and HAProxy' \
+    'requests|@_rpc|requests' 'handshakes|@_ecdsa|new connections' 'download|@_down|download'
+page_row named-host named_host 'named_nginx named_haproxy' 'host mode'
+page_row named-socket named_socket 'named_nginx named_haproxy' 'packet socket'
+page_row named-relay named_relay 'named_nginx named_haproxy' 'host mode with forward = false'
 
 page_table 'Batching of the log: a pair over net_memif, relative to a single node' "${MEMIF_COLUMNS[@]}"
 page_row batch-1 paired_rpc1 single_rpc1 '1 request at a time'

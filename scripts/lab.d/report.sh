@@ -2,7 +2,7 @@
 # shellcheck shell=bash
 
 # A service's port is one of these numbers plus the port of its backend.
-FORWARDED=1000 RELAYED=2000
+FORWARDED=1000 RELAYED=2000 ROUTED=3000
 GENERATOR_ADDRESS=10.77.0.11
 # A closed forwarded connection keeps its entry for a second.
 export LAB_CONNECTIONS=${LAB_CONNECTIONS:-200000}
@@ -10,7 +10,8 @@ export LAB_CONNECTIONS=${LAB_CONNECTIONS:-200000}
 # ports_of BASE: prints the ports for --service.
 ports_of() { echo "$(($1 + ECHO_PORT)),$(($1 + DISCARD_PORT)),$(($1 + STREAM_PORT))"; }
 
-# print_services ADDRESS: prints a forwarded and a relayed service for each port of the backend.
+# print_services ADDRESS: prints a forwarded and a relayed service for each port of the backend, and a routed one for
+# its echo port. That reads each client's first bytes, finds no server name in them, and binds the connection late.
 print_services() {
     local base port name forward
     for base in $FORWARDED $RELAYED; do
@@ -32,6 +33,15 @@ backend = [{ name = "backend", address = "$1:$port" }]
 TOML
         done
     done
+
+    cat <<TOML
+[[cluster.service]]
+name = "routed-$ECHO_PORT"
+kind = "relay"
+port = $((ROUTED + ECHO_PORT))
+pool = "forwarded-$ECHO_PORT"
+route = [{ server_name = ["relayed.example.org"], pool = "relayed-$ECHO_PORT" }]
+TOML
 }
 
 backend_listens() { [ -n "$(lab exec backend ss -Hltn "sport = :$STREAM_PORT")" ]; }

@@ -2,7 +2,7 @@
 # of the packet path needs a scenario. Sourced by `exercise`.
 # shellcheck shell=bash disable=SC2034,SC2153 # The variables are shared with the parts of scripts/bench.
 
-SCENARIOS=(memif memif_other socket flood net_af_packet net_tap host routed lvs lvs_host workers standby tls)
+SCENARIOS=(memif memif_other socket flood net_af_packet net_tap host routed lvs lvs_host workers standby tls routes)
 
 scenario_memif() {
     local load SECONDS_EACH=1
@@ -100,6 +100,12 @@ scenario_tls() {
 
     local load
     for load in ecdsa rpc down relay; do "measure_tls_pair_$load"; done
+    need_equal_states "$LAB_DIR"
+}
+
+scenario_routes() {
+    stage_named_socket
+    run_measurements "$LAB_DIR" named_socket_{ecdsa,rpc,down}
     need_equal_states "$LAB_DIR"
 }
 

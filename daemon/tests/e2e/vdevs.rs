@@ -34,13 +34,16 @@ fn report(lab: &Lab, vdev: &str, expected: &[&str]) -> Value {
     let gated = count(&runs[1]["nodes"][0]["histograms"]["gate_ns"]["count"]);
     assert!(gated >= count(&runs[1]["requests"]).max(1), "{gated}");
     for name in ["requests", "connections", "download", "upload"] {
-        assert_forwarded_and_relayed(&runs, name);
+        assert_measured(&runs, &["forwarded", "relayed"], name);
+    }
+    for name in ["requests", "connections"] {
+        assert_measured(&runs, &["routed"], name);
     }
     runs
 }
 
-fn assert_forwarded_and_relayed(runs: &Value, workload: &str) {
-    for mode in ["forwarded", "relayed"] {
+fn assert_measured(runs: &Value, modes: &[&str], workload: &str) {
+    for mode in modes {
         let name = format!(": {mode} {workload}");
         let is_wanted = |run: &&Value| run["label"].as_str().unwrap().ends_with(&name);
         let run = items(runs).iter().find(is_wanted).unwrap_or_else(|| panic!("no run{name}"));
