@@ -13,8 +13,8 @@ const MEMORY: &str = "memory";
 
 /// The measured memory for an entry of each table, including its indexes and timers.
 const TERMINATED_BYTES: u64 = 720;
-const FORWARDED_BYTES: u64 = 320;
-const OFFLOADED_BYTES: u64 = 224;
+const FORWARDED_BYTES: u64 = 400;
+const OFFLOADED_BYTES: u64 = 256;
 /// An entry of the sticky table, with its index and its share of the ledger.
 const STICKY_BYTES: u64 = 145;
 
