@@ -200,7 +200,8 @@ impl RelayContext<'_> {
 
         if !is_translatable {
             Some(Obstacle::Addresses)
-        } else if !is_responsible(client) {
+        } else if !is_responsible(client) || !client.assembler.is_empty() {
+            // Bytes behind a gap would be dropped, although a SACK block may have reported them.
             Some(Obstacle::Acknowledged)
         } else if client.flags & END_TO_END != backend.flags & END_TO_END {
             Some(Obstacle::Options)
@@ -225,6 +226,11 @@ impl RelayContext<'_> {
             *budget -= 1;
             transmit::segment(client, &mut context, egress, client.snd_nxt, Flags::ACK, 0, 0);
         }
+
+        // From now on, the client receives what the backend sends.
+        let window = client.snd_wnd >> backend.rcv_scale << backend.rcv_scale;
+        backend.rcv_limit = window;
+        backend.rcv_adv = backend.rcv_nxt + window;
 
         backend.send.take_blocks(&mut context.shared.buffers, &mut client.recv, u64::MAX);
         let mut offset = 0;

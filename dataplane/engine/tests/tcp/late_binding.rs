@@ -158,6 +158,17 @@ fn accepted_client_is_forwarded_with_continuous_numbers() {
 }
 
 #[test]
+fn backend_gets_the_window_of_the_client() {
+    for request in [&b""[..], b"hello"] {
+        let mut client = usual_client();
+        client.next.window = 10;
+        let syn = client.send(&[HEADER, request].concat()).pop().unwrap();
+        let sent = client.accept(&syn, |_| ());
+        assert_eq!(parse(sent.last().unwrap()).window, 10);
+    }
+}
+
+#[test]
 fn backend_is_offered_only_the_options_of_the_client() {
     let options = Options { mss: Some(1200), ..Options::default() };
     let mut client = Client::connect(config(), options.clone());
@@ -226,6 +237,18 @@ fn client_of_a_slow_backend_is_acknowledged_before_it_times_out() {
     assert_eq!(parse(&ack).ack, client.next.seq);
 
     assert_eq!(upload(&client.accept(&syn, |_| ())), b"hello");
+    assert_eq!((client.counter("unbound_acknowledged"), client.counter("late_bound")), (1, 0));
+}
+
+#[test]
+fn client_with_selectively_acknowledged_bytes_is_relayed() {
+    let mut client = usual_client();
+    let syn = client.send(HEADER).pop().unwrap();
+    client.next.seq += 100;
+    let [ack] = client.send(b"behind a gap").try_into().unwrap();
+    assert_eq!(parse(&ack).options.sack.len(), 1);
+
+    client.accept(&syn, |_| ());
     assert_eq!((client.counter("unbound_acknowledged"), client.counter("late_bound")), (1, 0));
 }
 
