@@ -117,6 +117,8 @@ pub struct Connection {
     /// Whether a late duplicate of a cookie ACK has reopened the closed connection without the client's knowledge.
     reopened: bool,
     pub state: State,
+    /// Whether the connection has been bound late.
+    pub is_bound: bool,
     /// Whether either side has sent a RST.
     pub reset: bool,
 }
@@ -129,7 +131,7 @@ fn offset(number: u32, base: u32, near: u64) -> u64 {
 }
 
 /// Returns whether timestamp `a` is older than `b`, allowing for wraparound.
-fn is_before(a: u32, b: u32) -> bool {
+pub(super) fn is_before(a: u32, b: u32) -> bool {
     (a.wrapping_sub(b) as i32) < 0
 }
 
@@ -170,6 +172,7 @@ impl Connection {
             successor_after_reset: None,
             reopened: false,
             state: State::SynReceived,
+            is_bound: false,
             reset: false,
         };
         connection.on_received(syn);
@@ -314,6 +317,12 @@ impl Connection {
         self.check_data(segment, start, coverage)?;
         self.check_backoff(now_ns, segment, start, coverage)?;
         Ok(Advance { acknowledged: self.max_ack > before.0, sent: self.max_sent > before.1 })
+    }
+
+    /// Ends the node's part in a connection that it has bound late. A late duplicate may then open another.
+    pub fn hand_over(&mut self) {
+        self.state = State::Closed;
+        self.is_bound = true;
     }
 
     pub fn restart_backoff(&mut self) {

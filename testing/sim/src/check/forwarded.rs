@@ -9,10 +9,11 @@
 //!
 //! A connection keeps its backend and has exclusive use of its port until an endpoint closes or resets it.
 //!
-//! Some clients are relayed instead. Their connections are subject to the general rules.
+//! Some clients are relayed instead, under the general rules, or are [bound late](super::late_bound).
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::header::Headers;
 use super::raw::{Endpoints, Raw};
 use super::segment::{Segment, flags};
 use crate::plan::is_service_end;
@@ -28,7 +29,7 @@ struct Pair {
     /// The sequence number of the client's first byte.
     first: u32,
     /// The PROXY header that the backend receives first.
-    header: String,
+    header: Vec<u8>,
     /// Whether a packet from the backend has been forwarded to the client.
     responded: bool,
     /// Whether the client has responded to the backend in turn.
@@ -44,7 +45,7 @@ impl Pair {
         packet.is_valid
             && !packet.has(flags::FIN)
             && packet.seq().wrapping_add(payload.len() as u32) == self.first
-            && (payload.is_empty() || payload == self.header.as_bytes())
+            && (payload.is_empty() || payload == self.header)
     }
 
     fn is_alive(&self) -> bool {
@@ -57,8 +58,7 @@ impl Pair {
 pub struct Forwarded {
     /// The MTU of the service LAN.
     mtu: u16,
-    /// Whether backends receive a PROXY header.
-    proxy_header: bool,
+    headers: Headers,
     /// The endpoints and content digest of each packet that a node has received.
     received: BTreeSet<(Endpoints, u64)>,
     /// The endpoints of client SYNs, keyed by content digest and sequence number.
@@ -70,12 +70,12 @@ pub struct Forwarded {
 }
 
 impl Forwarded {
-    /// Creates a checker for a LAN with this MTU. With `proxy_header`, backends receive a version 1 PROXY header.
+    /// Creates a checker for a LAN with this MTU.
     #[must_use]
-    pub fn new(mtu: u16, proxy_header: bool) -> Forwarded {
+    pub fn new(mtu: u16, headers: Headers) -> Forwarded {
         Forwarded {
             mtu,
-            proxy_header,
+            headers,
             received: BTreeSet::new(),
             syns: BTreeMap::new(),
             pairs: BTreeMap::new(),
@@ -85,15 +85,6 @@ impl Forwarded {
 
     fn max_mss(&self, packet: &Raw<'_>) -> u16 {
         self.mtu - packet.ip.len() as u16 - 20
-    }
-
-    /// Returns the expected PROXY header for a client.
-    fn header(&self, (client, vip): &Endpoints) -> String {
-        if !self.proxy_header {
-            return String::new();
-        }
-        let version = if client.0.is_ipv4() { 4 } else { 6 };
-        format!("PROXY TCP{version} {} {} {} {}\r\n", client.0, vip.0, client.1, vip.1)
     }
 
     /// Returns whether a segment that a node received belongs to a forwarded connection.
@@ -200,11 +191,12 @@ impl Forwarded {
 
     /// Checks a SYN to a backend. Returns `true` if it was forwarded from a client, and `false` if a relay sent it.
     fn check_syn(&mut self, packet: &Raw<'_>, content: u64) -> Result<bool, String> {
+        let (_, (backend, _)) = packet.endpoints;
         let syns = self.syns.range((content, 0)..=(content, u32::MAX));
         let found = syns.map(|((_, seq), client)| (*seq, *client)).find(|(seq, client)| {
             // A late duplicate arrives after the backend has received the header, so it is not shifted.
             let shift = seq.wrapping_sub(packet.seq()) as usize;
-            shift == 0 || shift == self.header(client).len()
+            shift == 0 || shift == self.headers.to(backend, client).len()
         });
         let first = found.map(|(seq, _)| seq.wrapping_add(1));
         let known = self.clients.get(&packet.endpoints).copied();
@@ -222,7 +214,7 @@ impl Forwarded {
             return Err("forwarded connection moved to a different backend or port".to_owned());
         }
         self.forget(&client);
-        let header = self.header(&client);
+        let header = self.headers.to(backend, &client);
         let first = seq.wrapping_add(1);
         let pair = Pair {
             backend: packet.endpoints,
@@ -242,13 +234,15 @@ impl Forwarded {
 pub(super) mod tests {
     use std::net::{IpAddr, Ipv4Addr};
 
+    use engine::settings::ProxyHeader;
+
     use super::*;
     use crate::check::segment::AddrPort;
     use crate::plan::Version;
     use crate::wire::{LINK_HEADER, TCP, fix_tcp, sum};
 
     pub const CLIENT: AddrPort = (IpAddr::V4(Ipv4Addr::new(198, 51, 100, 7)), 40_000);
-    const BACKEND: AddrPort = (IpAddr::V4(Ipv4Addr::new(10, 0, 0, 9)), 8443);
+    pub const BACKEND: AddrPort = (IpAddr::V4(Ipv4Addr::new(10, 0, 0, 9)), 8443);
 
     pub fn vip(port: u16) -> AddrPort {
         (Version::V4.vip(), port)
@@ -285,8 +279,9 @@ pub(super) mod tests {
 
     /// Sets up a connection that was forwarded from local port 50000 and has received the backend's SYN-ACK.
     fn opened(proxy_header: bool) -> (Forwarded, u32) {
-        let mut checker = Forwarded::new(1500, proxy_header);
-        let shift = checker.header(&(CLIENT, vip(443))).len() as u32;
+        let version = if proxy_header { ProxyHeader::V1 } else { ProxyHeader::None };
+        let mut checker = Forwarded::new(1500, Headers([(BACKEND.0, version)].into()));
+        let shift = checker.headers.to(BACKEND.0, &(CLIENT, vip(443))).len() as u32;
         let mss = |mss: u16| [&[2, 4][..], &mss.to_be_bytes()].concat();
         let (syn, response) = ((1000, 0, flags::SYN), flags::SYN | flags::ACK);
         checker.received(&frame((CLIENT, vip(443)), 60, syn, &mss(8960), b""));
@@ -357,7 +352,7 @@ pub(super) mod tests {
     #[test]
     fn proxy_header_precedes_first_byte() {
         let (mut checker, shift) = opened(true);
-        let header = checker.header(&(CLIENT, vip(443)));
+        let header = format!("PROXY TCP4 {} {} 40000 443\r\n", CLIENT.0, vip(443).0);
         let header_frame = |text: &str| {
             let fields = (1001 - shift, 7001, flags::ACK);
             frame((vip(50_000), BACKEND), 64, fields, &[], text.as_bytes())
@@ -368,7 +363,7 @@ pub(super) mod tests {
 
     #[test]
     fn client_may_be_relayed_before_backend_responds() {
-        let mut checker = Forwarded::new(1500, false);
+        let mut checker = Forwarded::new(1500, Headers::default());
         let syn = (1000, 0, flags::SYN);
         checker.received(&frame((CLIENT, vip(443)), 60, syn, &[], b""));
         assert_eq!(checker.sent(&frame((vip(50_000), BACKEND), 64, syn, &[], b"")), Ok(true));

@@ -10,7 +10,8 @@
 //! - SACK blocks cover only received bytes, timestamps never decrease, and retransmission timeouts back off;
 //! - an ECN mark is echoed until the client reacts, and only new data is ECN-capable.
 //!
-//! A forwarded packet is unchanged, except for addresses and ports ([`forwarded`]) or entirely (`direct.rs`).
+//! A forwarded packet is unchanged, except for addresses and ports ([`forwarded`]) or entirely (`direct.rs`). A
+//! [late-bound](late_bound) connection also has its numbers translated.
 //!
 //! The rules also apply across a takeover, so they detect both the loss of acknowledged bytes and two conflicting
 //! primaries. To add a rule, add a method to [`Connection`] and a test that violates the rule.
@@ -19,6 +20,8 @@ pub mod ciphertext;
 pub mod connection;
 mod direct;
 pub mod forwarded;
+pub mod header;
+pub mod late_bound;
 mod marks;
 pub mod opened;
 mod path;
@@ -32,7 +35,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use contract::{Directive, GateMode, Role};
-use engine::addr::Flow;
+use engine::addr::{Endpoint, Flow};
 use engine::seq::SeqNumber;
 use engine::shard::Shard;
 
@@ -43,6 +46,8 @@ use crate::wire::Header;
 use connection::{Advance, Connection, Sender, State};
 use direct::Direct;
 use forwarded::Forwarded;
+use header::Headers;
+use late_bound::{Flows, LateBound, Sent};
 use opened::ActiveOpens;
 use segment::{Segment, flags};
 
@@ -58,6 +63,8 @@ pub struct Promise {
     /// The client has seen the service's data below this sequence number, so the service must be able to reproduce that
     /// data. `None` for payload under the *early* commit rule.
     pub end: Option<SeqNumber>,
+    /// Whether the connection has been bound late, so that a relay cannot continue it.
+    pub is_bound: bool,
 }
 
 impl Promise {
@@ -69,7 +76,8 @@ impl Promise {
         decided.or_else(|| {
             let state = shard.connections().state_of(&self.flow)?;
             let has_received = self.ack.is_none_or(|ack| state.rcv_nxt.ge(ack));
-            Some(has_received && self.end.is_none_or(|end| state.snd_nxt.ge(end)))
+            let has_sent = self.end.is_none_or(|end| state.snd_nxt.ge(end));
+            Some(has_received && has_sent && !self.is_bound)
         })
     }
 }
@@ -86,6 +94,7 @@ pub struct Checker {
     health_checks: bool,
     /// Connections that are forwarded to backends.
     forwarded: Option<Forwarded>,
+    late_bound: Option<LateBound>,
     /// Forwarded connections whose backends respond directly to the client.
     direct: Option<Direct>,
     /// Number of segments sent on established connections after confirmation by a backup.
@@ -129,10 +138,11 @@ impl Checker {
         Checker { health_checks, ..self }
     }
 
-    /// Sets the checker for connections that are forwarded to backends.
+    /// Checks forwarded connections on a LAN with this MTU, if there are `headers` for their backends.
     #[must_use]
-    pub fn with_forwarded(self, forwarded: Option<Forwarded>) -> Checker {
-        Checker { forwarded, ..self }
+    pub fn with_forwarded(self, mtu: u16, headers: Option<Headers>) -> Checker {
+        let forwarded = headers.clone().map(|headers| Forwarded::new(mtu, headers));
+        Checker { forwarded, late_bound: headers.map(LateBound::new), ..self }
     }
 
     /// Sets whether the relay forwards all connections to backends that respond directly to the client.
@@ -154,6 +164,9 @@ impl Checker {
         }
         if let Some(forwarded) = &mut self.forwarded {
             forwarded.received(&frame.bytes);
+        }
+        if let Some(late_bound) = &mut self.late_bound {
+            late_bound.received(&frame.bytes);
         }
         if frame.damaged {
             return;
@@ -194,13 +207,14 @@ impl Checker {
     }
 
     /// Checks a frame that a node sends on the service LAN. Returns any new promise that also binds the backups.
+    /// `paired` has the flows of the frame's connection, if the node has bound it late.
     ///
     /// # Errors
     /// Fails if the frame violates an invariant.
     pub fn node_sent(
         &mut self,
         now_ns: u64,
-        frame: &[u8],
+        (frame, paired): (&[u8], Option<Flows>),
         mtu: u16,
         directive: &Directive,
         incarnation: u64,
@@ -213,6 +227,20 @@ impl Checker {
             return Err(format!("frame of {} bytes exceeds the MTU of {mtu}", frame.len()));
         }
         let confirmed = directive.role == Role::Primary(GateMode::Confirmed);
+        match self.check_late_bound(frame, paired)? {
+            Sent::Unbound => {}
+            Sent::Binds([(local, remote), _]) => {
+                coverage.count("late binding", "bound");
+                let [local, remote] = [local, remote].map(|(ip, port)| Endpoint::new(ip, port));
+                let flow = Flow { local, remote };
+                self.latest_promise = Some(Promise { flow, ack: None, end: None, is_bound: true });
+                return Ok(self.latest_promise.filter(|_| confirmed));
+            }
+            Sent::Bound => {
+                late_bound::count(frame, coverage);
+                return Ok(None);
+            }
+        }
         if self.check_forwarded(frame, directive)? {
             coverage.count("service", "forwarded segment");
             // A forwarded SYN promises that the choice of backend has been replicated.
@@ -242,6 +270,9 @@ impl Checker {
                 "segment sent from an address that is not a VIP: {}",
                 segment.describe()
             ));
+        }
+        if let Some(late_bound) = &mut self.late_bound {
+            late_bound.terminated(&segment);
         }
         let key = (segment.destination.0, segment.destination.1, segment.source.1);
         let sender = Sender { epoch: directive.epoch.0, incarnation };
@@ -284,14 +315,28 @@ impl Checker {
     ///
     /// # Errors
     /// Fails unless the frame comes from the other endpoint of a forwarded connection. Only a primary may send a RST.
-    pub fn backup_forwarded(&mut self, frame: &[u8]) -> Result<(), String> {
-        let is_forwarded =
-            self.forwarded.as_mut().map_or(Ok(false), |forwarded| forwarded.sent(frame))?;
+    pub fn backup_forwarded(&mut self, frame: &[u8], paired: Option<Flows>) -> Result<(), String> {
+        let is_forwarded = self.check_late_bound(frame, paired)? != Sent::Unbound
+            || self.forwarded.as_mut().map_or(Ok(false), |forwarded| forwarded.sent(frame))?;
         let is_plain = Header::read(frame)
             .is_none_or(|header| !header.has(flags::SYN | flags::FIN | flags::RST));
         (is_forwarded && is_plain)
             .then_some(())
             .ok_or_else(|| "a backup forwarded a packet that needs the primary".into())
+    }
+
+    /// Checks a frame if it belongs to a late-bound connection, to which the general rules then no longer apply.
+    fn check_late_bound(&mut self, frame: &[u8], paired: Option<Flows>) -> Result<Sent, String> {
+        let Some(late_bound) = &mut self.late_bound else { return Ok(Sent::Unbound) };
+        let sent = late_bound.sent(frame, paired)?;
+
+        if let Sent::Binds([(vip, client), backend]) = sent {
+            self.relayed.hand_over(&backend);
+            if let Some(connection) = self.connections.get_mut(&(client.0, client.1, vip.1)) {
+                connection.hand_over();
+            }
+        }
+        Ok(sent)
     }
 
     /// Checks a frame if it belongs to a forwarded connection. Returns whether it does.
@@ -310,6 +355,12 @@ impl Checker {
         // The SYN also consumes a sequence number.
         let connection = self.connections.get(key);
         connection.map_or(0, |connection| connection.acknowledged().saturating_sub(1))
+    }
+
+    /// Returns whether a client's connection has been bound late.
+    #[must_use]
+    pub fn is_bound(&self, key: &Key) -> bool {
+        self.connections.get(key).is_some_and(|connection| connection.is_bound)
     }
 
     /// Forgets the retransmissions seen so far on all connections.

@@ -26,6 +26,12 @@ impl ActiveOpens {
         self.connections.values_mut()
     }
 
+    /// Stops tracking a connection that the initiator has bound late.
+    pub fn hand_over(&mut self, key: &Key) {
+        self.syns.remove(key);
+        self.connections.remove(key);
+    }
+
     /// Records a segment that reaches the initiator, or a node that could take over from it.
     pub fn on_received(&mut self, now_ns: u64, segment: &Segment, sender: Sender) {
         // After a takeover, a node probes forwarded connections with arbitrary sequence numbers.

@@ -7,10 +7,14 @@ use super::segment::{AddrPort, flags};
 use crate::wire::{LINK_HEADER, Packet, TCP, be16, be32};
 
 /// Source and destination.
-pub(super) type Endpoints = (AddrPort, AddrPort);
+pub type Endpoints = (AddrPort, AddrPort);
 
 const ACK_AT: usize = 8;
 const MSS: u8 = 2;
+const SACK: u8 = 5;
+const TIMESTAMPS: u8 = 8;
+/// The maximum length of a TCP header.
+const MAX_HEADER_LEN: usize = 60;
 /// The timestamp option that a retransmitted probe carries.
 const ZERO_TIMESTAMPS: [u8; 12] = [1, 1, 8, 10, 0, 0, 0, 0, 0, 0, 0, 0];
 
@@ -76,13 +80,42 @@ impl<'a> Raw<'a> {
     /// Returns a digest of the fields that forwarding must preserve, substituting `hops` and `ack` for the packet's own
     /// values. The MSS of a SYN is clamped to `max_mss`.
     pub fn content(&self, hops: u8, ack: u32, max_mss: u16) -> u64 {
-        let (mut ip, mut tcp) = (self.ip.to_vec(), self.tcp.to_vec());
-        tcp[..4].fill(0);
+        let mut tcp = self.tcp.to_vec();
         tcp[ACK_AT..ACK_AT + 4].copy_from_slice(&ack.to_be_bytes());
-        tcp[16..18].fill(0);
         if self.has(flags::SYN) {
-            clamp_mss(&mut tcp, max_mss);
+            for_each_option(&mut tcp, |kind, data| {
+                if let (MSS, Some(mss)) = (kind, data.first_chunk_mut()) {
+                    *mss = u16::from_be_bytes(*mss).min(max_mss).to_be_bytes();
+                }
+            });
         }
+        self.digest(hops, tcp)
+    }
+
+    /// Like [`Raw::content`], but without the numbers, the window and the options that late binding translates.
+    pub fn untranslated(&self, hops: u8) -> u64 {
+        let mut tcp = self.tcp.to_vec();
+        tcp[4..12].fill(0);
+        tcp[14..16].fill(0);
+        for_each_option(&mut tcp, |kind, data| {
+            if matches!(kind, SACK | TIMESTAMPS) {
+                data.fill(0);
+            }
+        });
+        self.digest(hops, tcp)
+    }
+
+    /// Returns a digest of the bytes that cannot be options, even if the header's length is corrupt.
+    pub fn beyond_options(&self) -> u64 {
+        let mut hasher = DefaultHasher::new();
+        (self.tcp.len(), &self.tcp[12..14], self.tcp.get(MAX_HEADER_LEN..)).hash(&mut hasher);
+        hasher.finish()
+    }
+
+    fn digest(&self, hops: u8, mut tcp: Vec<u8>) -> u64 {
+        let mut ip = self.ip.to_vec();
+        tcp[..4].fill(0);
+        tcp[16..18].fill(0);
         if self.is_syn() {
             // A step rebuilds the IP header, and a PROXY header shifts the sequence number.
             ip.clear();
@@ -111,14 +144,15 @@ impl<'a> Raw<'a> {
     }
 }
 
-fn clamp_mss(tcp: &mut [u8], max_mss: u16) {
+/// Passes the kind and the data of each option in a TCP header to `edit`.
+fn for_each_option(tcp: &mut [u8], mut edit: impl FnMut(u8, &mut [u8])) {
     let end = (usize::from(tcp[12] >> 4) * 4).min(tcp.len());
     let mut at = 20;
-    while at + 4 <= end && tcp[at] != 0 {
-        if tcp[at] == MSS {
-            let mss = be16(tcp, at + 2).min(max_mss);
-            tcp[at + 2..at + 4].copy_from_slice(&mss.to_be_bytes());
+    while at + 2 <= end && tcp[at] != 0 {
+        let (kind, next) = (tcp[at], at + usize::from(tcp[at + 1]).max(2));
+        if kind != 1 {
+            edit(kind, &mut tcp[at + 2..next.min(end)]);
         }
-        at += if tcp[at] == 1 { 1 } else { usize::from(tcp[at + 1]).max(2) };
+        at = if kind == 1 { at + 1 } else { next };
     }
 }

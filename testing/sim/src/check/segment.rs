@@ -163,7 +163,8 @@ impl Segment {
         let flow = Flow { local: end(local), remote: end(remote) };
         let binds = !early || self.has(flags::SYN | flags::FIN);
         let end = binds.then(|| SeqNumber(self.seq.wrapping_add(self.len_seq() as u32)));
-        Promise { flow, ack: self.has(flags::ACK).then_some(SeqNumber(self.ack)), end }
+        let ack = self.has(flags::ACK).then_some(SeqNumber(self.ack));
+        Promise { flow, ack, end, is_bound: false }
     }
 
     /// Formats the segment for the trace, in the style of `tcpdump`.

@@ -10,7 +10,7 @@ use super::corrections::{Corrections, is_duplicate_syn};
 use super::exchange::{BACKEND_PORT, Exchange, HEADER_LEN};
 use super::listen_queue::ListenQueue;
 use super::loopback::Loopback;
-use super::preamble::HANDSHAKE;
+use super::preamble::{GREETING, HANDSHAKE};
 use super::return_route::ReturnRoute;
 use super::session::{Request, RequestKind, Store};
 use super::stack::{Queues, instant, interface, set_clock};
@@ -102,7 +102,7 @@ impl Backend {
         let version = plan.version;
         let address = Address::of_backend(index, version);
         let settings =
-            Settings { address, version, vip: version.vip(), mtu: 1500, ecn: false, seed };
+            Settings { address, version, vip: version.vip(), mtu: plan.mtu, ecn: false, seed };
         let mut device = Queues::new(settings.mtu);
         let interface = interface(&settings, &mut device);
         let mut backend = Backend {
@@ -294,6 +294,9 @@ impl Backend {
                 self.checks.push(handle);
             } else {
                 let read_at_ns = now_ns + self.random.below(self.plan.max_lag_ns + 1);
+                if self.plan.speaks_first {
+                    Pipe::send(self.sockets.get_mut::<Socket<'static>>(handle), GREETING);
+                }
                 let remote = remote.map(|remote| (remote.addr.into(), remote.port));
                 let client = self.return_route.as_ref().and_then(|route| route.client(remote?));
                 let source = client.or(remote).map(|(address, _)| address);

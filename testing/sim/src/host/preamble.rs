@@ -9,6 +9,8 @@ use super::work::Pipe;
 
 /// The content type of a TLS handshake record. No exchange or request starts with this byte.
 pub(super) const HANDSHAKE: u8 = 22;
+/// What a backend that speaks first sends.
+pub(super) const GREETING: &[u8] = b"220 ready\r\n";
 
 /// The planned start of a connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -22,6 +24,8 @@ pub struct Preamble {
     pub server_name: Option<&'static str>,
     /// If set, the client sends a ClientHello for the backend, in records of this length.
     pub hello_record_len: Option<usize>,
+    /// Whether the client then waits for its backend to speak first.
+    pub awaits_greeting: bool,
 }
 
 impl Preamble {
@@ -56,6 +60,8 @@ pub(super) struct PreambleSender {
     pub len: u64,
     /// The end of the current pause.
     pub resume_ns: u64,
+    /// The part of the backend's greeting that has not arrived yet.
+    greeting: &'static [u8],
 }
 
 impl PreambleSender {
@@ -63,7 +69,19 @@ impl PreambleSender {
         let bytes = [plan.claim.map(Claim::header).unwrap_or_default(), plan.hello()].concat();
         let (first, rest) = bytes.split_at(plan.pause.0.min(bytes.len()));
         let parts = [(plan.silence_ns, first.to_vec()), (plan.pause.1, rest.to_vec())].into();
-        PreambleSender { parts, len: bytes.len() as u64, resume_ns: 0 }
+        let greeting = if plan.awaits_greeting { GREETING } else { &[] };
+        PreambleSender { parts, len: bytes.len() as u64, resume_ns: 0, greeting }
+    }
+
+    /// Reads the greeting, after which the backend waits for the client. Returns whether none of it is missing.
+    pub fn receive_greeting(&mut self, pipe: &mut impl Pipe) -> bool {
+        if !self.greeting.is_empty() {
+            pipe.receive(&mut |bytes| {
+                self.greeting =
+                    self.greeting.strip_prefix(bytes).expect("the greeting should be intact");
+            });
+        }
+        self.greeting.is_empty()
     }
 
     /// Sends what is due on an open connection. Returns whether the preamble is complete.

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-const SIGNATURE: &[u8] = b"\r\n\r\n\0\r\nQUIT\n";
+pub(crate) const SIGNATURE: &[u8] = b"\r\n\r\n\0\r\nQUIT\n";
 /// Maximum length of a version 1 header in bytes.
 const MAX_LINE: usize = 107;
 

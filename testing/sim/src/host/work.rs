@@ -239,7 +239,7 @@ pub struct Times {
     pub started_ns: u64,
     /// The client completed the TCP handshake.
     pub connected_ns: Option<u64>,
-    /// The service acknowledged the whole preamble.
+    /// The service acknowledged the whole preamble, or bound the connection late.
     pub preamble_acked_ns: Option<u64>,
     /// The application last wrote data.
     pub written_ns: u64,
@@ -373,6 +373,15 @@ impl Job {
             if !self.gives_up && !self.preamble.send(now_ns, pipe) {
                 return false;
             }
+        }
+        let is_greeted = self.preamble.receive_greeting(pipe);
+        if !is_greeted
+            && is_running
+            && !self.gives_up
+            && pipe.phase() == Phase::Open
+            && !pipe.ended()
+        {
+            return false;
         }
         let Some(mut tls) = self.tls.take_if(|_| is_running) else {
             return self.run_application(now_ns, pipe);

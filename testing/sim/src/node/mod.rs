@@ -22,6 +22,7 @@ use contract::{Directive, Incarnation, Link, MAX_GROUPS, Role};
 use controlplane::decisions::Stored;
 use controlplane::{AnyRegister, History, Node, View};
 use crossbeam::channel::{Receiver, Sender, TryRecvError, bounded, unbounded};
+use engine::addr::{Endpoint, Flow};
 use engine::shard::{BackendUpdate, ServiceUse, Shard};
 use engine::wire::ethernet::Mac;
 use handshake::Acceptor;
@@ -29,10 +30,12 @@ use worker::checks::CommandJob;
 use worker::query::{ListCursor, StickyRequest, Summary};
 use worker::{Clock, Event, Group, Query, Shares, Worker, build};
 
+use crate::check::late_bound::Flows;
 use crate::net;
 use crate::plan::misconfig::Misconfig;
 use crate::plan::{MAX_NODES, Machine};
 use crate::time::{DriftingClock, MS, S, US};
+use crate::wire::Header;
 use agent::Agent;
 pub use config::member_config;
 use config::{config, identity};
@@ -340,6 +343,33 @@ impl Process {
     #[must_use]
     pub fn forward_in_kernel(&self, now_ns: u64, frame: &[u8]) -> Option<Vec<u8>> {
         self.kernel.as_ref()?.forward(self.clock.local_ns(now_ns), frame)
+    }
+
+    /// Returns the flows of the late-bound connection on which the node sends `frame`, if there is one.
+    #[must_use]
+    pub fn paired(&self, frame: &[u8]) -> Option<Flows> {
+        let tables = self.shards().map(Shard::forwarded);
+        tables.filter(|table| table.late_bound_count() > 0).find_map(|table| {
+            let header = Header::read(frame)?;
+            let [local, remote] =
+                [header.source, header.destination].map(|(ip, port)| Endpoint::new(ip, port));
+            let origin = table.find_flow(&Flow { local, remote })?;
+            let connection = table.get(origin.id).filter(|it| it.is_late_bound())?;
+
+            let end = |end: Endpoint| (end.addr.to_ip(), end.port);
+            let flows = [connection.client, connection.backend];
+            Some(flows.map(|flow| (end(flow.local), end(flow.remote))))
+        })
+    }
+
+    /// Returns whether the node has bound a connection as a primary, and does not forward it yet.
+    #[must_use]
+    pub fn has_unconfirmed_binding(&self) -> bool {
+        let served = (0..self.control.groups.len()).filter(|group| self.serves(*group));
+        let shards = served.flat_map(|group| self.shards_of(group));
+        shards
+            .flat_map(|shard| shard.forwarded().list(0))
+            .any(|it| it.is_late_bound && it.half_open)
     }
 
     /// Returns whether the kernel has a lease, and any connection to forward.

@@ -147,6 +147,7 @@ fn preamble(random: &mut Random, job: &JobPlan, is_proxy: bool) -> Preamble {
             .then(|| random.pick(&[v1, v1, v2, v2, Claim::Local])),
         server_name: has_name.then(|| random.pick(&NAMES)),
         hello_record_len: has_hello.then(|| random.pick(&[100, 16_384, 16_384])),
+        awaits_greeting: false,
     }
 }
 

@@ -36,7 +36,8 @@ pub enum Fault {
     },
     /// A node or the witness, which follows the nodes, stays broken until all faults end.
     Break { machine: usize, breakage: Breakage },
-    /// The next time that `node` reports the event with this name, `faults` follow, each after its delay in ns.
+    /// The next time that `node` reports the event with this name, or receives such a
+    /// [segment](super::late_binding::arrival), `faults` follow, each after its delay in ns.
     After { node: usize, event: &'static str, faults: Vec<(u64, Fault)> },
     /// An operator promotes a node.
     Promote { node: usize },

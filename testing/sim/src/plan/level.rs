@@ -115,11 +115,13 @@ pub enum Level {
     Splits,
     /// Worlds in which writers, stale marks and commands must survive restarts of any or all nodes.
     Decisions,
+    /// Worlds of several levels whose forwarded connections begin as relays, with faults in each of their phases.
+    LateBinding,
 }
 
 impl Level {
     /// The levels that a default run covers in addition to [`Level::Datapath`].
-    pub const EXTRA: [Level; 32] = [
+    pub const EXTRA: [Level; 33] = [
         Level::Mixed,
         Level::Groups,
         Level::Replay,
@@ -152,5 +154,6 @@ impl Level {
         Level::Races,
         Level::Splits,
         Level::Decisions,
+        Level::LateBinding,
     ];
 }

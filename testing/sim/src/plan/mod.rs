@@ -21,6 +21,7 @@ mod host;
 mod internet;
 mod joins;
 mod lan;
+pub mod late_binding;
 mod level;
 mod limits;
 mod links;
@@ -68,6 +69,7 @@ use engine::wire::ethernet::Mac;
 use worker::checks::PoolCheck;
 use worker::{ConfirmLimits, FloodLimits, Split};
 
+use crate::check::header::Headers;
 use crate::host::Address;
 use crate::host::work::{self, FILES};
 use crate::net::{Conditions, Direction, LineId, Router, Station};
@@ -286,6 +288,15 @@ impl Plan {
         self.machines.iter().any(|machine| forwards(&machine.shard))
     }
 
+    /// Returns the PROXY header that each backend expects, if any pool forwards in both directions.
+    #[must_use]
+    pub fn forwarded_headers(&self) -> Option<Headers> {
+        let pools = &self.machines[0].shard.pools;
+        let versions = self.backends.iter().map(|backend| pools[backend.pool].proxy_header);
+        let headers = Headers(self.backend_addresses().zip(versions).collect());
+        (self.forwards() && !self.is_direct()).then_some(headers)
+    }
+
     /// Returns whether the backends of the forwarded pool respond directly to clients.
     #[must_use]
     pub fn is_direct(&self) -> bool {
@@ -414,6 +425,7 @@ impl Plan {
             Level::Races => races::plan(seed),
             Level::Splits => splits::plan(seed),
             Level::Decisions => decisions::plan(seed),
+            Level::LateBinding => late_binding::plan(seed),
             Level::Tap => tap::plan(seed),
             _ => Plan::generate(level, seed),
         };

@@ -453,12 +453,13 @@ impl Plan {
         pools.any(|pool| pool.has_single_writer() || pool.standby().is_some())
     }
 
-    /// Returns whether the first pool forwards every client with the IP version of the first host.
+    /// Returns whether the first pool forwards every client with the IP version of the first host from its SYN.
     #[must_use]
     pub fn forwards_exchanges(&self) -> bool {
         let mut backends = self.backends[self.backends_of(0)].iter();
         self.machines[0].shard.pools[0].forwards()
             && !self.is_stateless()
+            && self.machines[0].rules.is_empty()
             && backends.all(|backend| backend.version == self.hosts[0].version)
     }
 }

@@ -34,6 +34,10 @@ pub struct BackendPlan {
     pub gateway: Option<IpAddr>,
     pub version: Version,
     pub options: SocketOptions,
+    /// The MTU of the backend's NIC.
+    pub mtu: u16,
+    /// Whether the backend sends a greeting as soon as it has accepted a connection.
+    pub speaks_first: bool,
     /// Delay between two reads.
     pub read_pause_ns: u64,
     /// Maximum random delay before a connection's first read, which reorders requests across connections.
@@ -117,6 +121,8 @@ pub(super) fn add_backends(
         may_idle_out: false,
         version: random.pick(&lan),
         options: options(random),
+        mtu: 1500,
+        speaks_first: false,
         read_pause_ns: if random.permille(250) { random.magnitude(1, 300) * MS } else { 0 },
         reads_first: random.permille(300),
         closes_first: random.permille(300),

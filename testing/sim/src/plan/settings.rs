@@ -37,7 +37,7 @@ fn vary_pool(plan: &mut Plan, random: &mut Random, index: usize) {
     pool.connect_timeout_us = random.pick(&[5_000_000, 6_000_000]);
     pool.slow_start_us = random.pick(&[0, 2_000_000]);
     pool.backends.iter_mut().for_each(|backend| backend.weight = random.pick(&[1, 1, 1, 3]));
-    // The checker of forwarded packets expects a version 1 header.
+    // Forwarding pools get version 2 at `Level::LateBinding`.
     if pool.proxy_header == ProxyHeader::V1 && !pool.forwards() && random.permille(600) {
         pool.proxy_header = ProxyHeader::V2;
     }

@@ -36,10 +36,16 @@ pub(super) fn plan(seed: u64) -> Plan {
     let mut plan = Plan::find(random, &LEVELS, |plan| plan.diverges.is_none());
 
     // The wraps take turns, so that even a small run covers all of them.
-    let (flow, start_ns) = largest_download(&plan);
+    approach_wrap(&mut plan, seed as usize % (CLOCK_WRAPS_US.len() + 2), random);
+    plan
+}
+
+/// Sets the clocks to just before a wrap: of a timestamp for `turn` 0, of a sequence number for 1, or else of a clock.
+pub(super) fn approach_wrap(plan: &mut Plan, turn: usize, random: &mut Random) {
+    let (flow, start_ns) = largest_download(plan);
     let key = &plan.machines[0].shard.isn_key;
     let until_zero = |value: u32| (1 << 32) + u64::from(value.wrapping_neg());
-    let (wrap_us, lead_ns) = match seed as usize % (CLOCK_WRAPS_US.len() + 2) {
+    let (wrap_us, lead_ns) = match turn {
         0 => {
             let timestamp = isn::timestamp_offset(key, &flow);
             (until_zero(timestamp) * 1000, start_ns + random.between(100, 1_500) * MS)
@@ -56,7 +62,6 @@ pub(super) fn plan(seed: u64) -> Plan {
     for machine in &mut plan.machines {
         machine.clock_ns = wrap_us * US - lead_ns - BOOT_STEP_NS;
     }
-    plan
 }
 
 /// How much later a node's clock starts with each boot.

@@ -55,8 +55,29 @@ const EFFECTS: &[(&str, &[&str])] = &[
         &[
             "only backups or the witness failed",
             "a survivor kept a forwarded connection",
+            "a survivor kept a late-bound connection",
             "a survivor reset a relayed connection",
             "forwarding without a majority",
+        ],
+    ),
+    (
+        "late binding",
+        &[
+            "bound",
+            "segment with SACK blocks",
+            "segment with timestamps",
+            "segment without options",
+            "crash with an unconfirmed binding",
+        ],
+    ),
+    (
+        "shard counters",
+        &[
+            "unbound_acknowledged",
+            "unbound_addresses",
+            "unbound_mss",
+            "unbound_options",
+            "unbound_window",
         ],
     ),
     ("status checks", &["failed", "passed, and the cluster survived"]),

@@ -52,7 +52,6 @@ use contract::MAX_GROUPS;
 use controlplane::{History, NodeId};
 
 use crate::check::Checker;
-use crate::check::forwarded::Forwarded;
 use crate::coverage::Coverage;
 use crate::crypto;
 use crate::host::Host;
@@ -228,10 +227,7 @@ impl World {
             )
             .with_health_checks(plan.has_health_checks())
             .with_direct(plan.is_direct())
-            .with_forwarded(
-                (plan.forwards() && !plan.is_direct())
-                    .then(|| Forwarded::new(plan.machines[0].mtu, plan.backends[0].proxy_header)),
-            ),
+            .with_forwarded(plan.machines[0].mtu, plan.forwarded_headers()),
             backends: Backends::new(seed, &plan.backends),
             line_faults: LineFaults::default(),
             formed_ns: None,

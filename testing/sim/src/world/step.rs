@@ -67,6 +67,7 @@ impl World {
         }
         self.update_routes()?;
         self.deliver()?;
+        self.inject_followups();
         for index in 0..self.nodes.len() {
             let due = |run: &Process| run.next_ns() <= self.now_ns;
             if self.nodes[index].process.as_ref().is_some_and(due) {
@@ -174,6 +175,7 @@ impl World {
             Sender { epoch: self.epoch_of(index, run, group), incarnation: run.incarnation.0 };
         let obeys = run.handles_icmp(group, self.now_ns);
         self.checker.node_received(self.now_ns, frame, speaker, obeys);
+        self.followups.note_arrival(self.now_ns, index, &frame.bytes);
     }
 
     /// Offers a frame from the LAN to a node's fast path, whose output must pass the same checks as the node's own.
@@ -193,7 +195,9 @@ impl World {
             false if self.is_lost(0) => Ok(()),
             false => {
                 self.coverage.count("service", "segment forwarded by a backup");
-                self.check_writer(index, &sent).and_then(|()| self.checker.backup_forwarded(&sent))
+                let paired = self.nodes[index].process.as_ref().and_then(|run| run.paired(&sent));
+                self.check_writer(index, &sent)
+                    .and_then(|()| self.checker.backup_forwarded(&sent, paired))
             }
         };
         checked.map_err(|error| format!("fast path of node {index}: {error}"))?;
@@ -286,7 +290,7 @@ impl World {
         }
         for decision in &outcome.decisions {
             self.record_decision(index, decision);
-            self.followups.note_event(self.now_ns, index, decision);
+            self.followups.note_event(self.now_ns, index, decision.name());
             self.check_takeover(index, decision)?;
             self.check_join(index, decision)?;
             self.check_conversion(index, decision)?;
@@ -315,6 +319,10 @@ impl World {
             let kind = if dead { "crash at" } else { "freeze at" };
             self.coverage.count(kind, &point.to_string());
             self.trace.note(self.now_ns, format_args!("node {index}: {kind} {point}"));
+            if self.nodes[index].process.as_ref().is_some_and(Process::has_unconfirmed_binding) {
+                let halt = if dead { "crash" } else { "freeze" };
+                self.coverage.count("late binding", &format!("{halt} with an unconfirmed binding"));
+            }
             if dead {
                 self.kill_node(index);
             } else if let Some(run) = &self.nodes[index].process {
@@ -380,6 +388,7 @@ impl World {
             silent,
             ..*run.directive(group)
         };
+        let frame = (frame, run.paired(frame));
         let run = run.incarnation.0;
         let promise = self.checker.node_sent(at_ns, frame, mtu, &directive, run, &self.coverage)?;
         if let Some(latest) = self.checker.latest_promise.take() {

@@ -24,7 +24,9 @@ impl World {
         for number in 0..self.hosts[host].jobs().len() {
             let (ip, port) = self.hosts[host].local_endpoint(number);
             let job = self.hosts[host].job_mut(number);
-            if self.checker.bytes_acked(&(ip, port, job.plan().work.port())) >= job.preamble_len() {
+            let key = (ip, port, job.plan().work.port());
+            // A node does not acknowledge the ClientHello of a connection that it binds late.
+            if self.checker.bytes_acked(&key) >= job.preamble_len() || self.checker.is_bound(&key) {
                 job.times.preamble_acked_ns.get_or_insert(self.now_ns);
             }
         }

@@ -17,6 +17,7 @@ use worker::Split;
 use super::excuse::Excuse;
 use super::{CHECK_NS, CheckResult, World};
 use crate::check::streams::Streams;
+use crate::host::exchange::RELAY_PORT;
 use crate::host::work::{Job, JobResult, Work};
 use crate::plan::JobPlan;
 use crate::plan::outages::{Breakage, Outage, Phase, Scope};
@@ -101,6 +102,16 @@ impl World {
                 && it.number < Outage::LASTING_CONNECTIONS
                 && it.job.times.connected_ns.is_some_and(|at_ns| at_ns < known_ns)
         })
+    }
+
+    /// Returns whether a connection has been forwarded from its SYN, or has been bound late.
+    fn is_forwarded(&self, connection: &Connection<'_>) -> bool {
+        self.plan.forwards_exchanges() || self.is_bound_late(connection)
+    }
+
+    fn is_bound_late(&self, connection: &Connection<'_>) -> bool {
+        let (address, port) = self.hosts[connection.host].local_endpoint(connection.number);
+        self.checker.is_bound(&(address, port, RELAY_PORT))
     }
 
     fn has_split_brain(&self) -> bool {
@@ -222,7 +233,6 @@ impl World {
     pub(super) fn check_forwarding_without_majority(&self) -> CheckResult {
         let Some(outage) = &self.plan.outage else { return Ok(()) };
         let is_expected = outage.phase == Phase::Steady
-            && self.plan.forwards_exchanges()
             && !self.plan.is_direct()
             && !self.plan.machines[0].shard.pools[0].has_single_writer()
             && self.plan.routed.is_none()
@@ -232,13 +242,13 @@ impl World {
         }
 
         let busy = self.regulars(outage).filter(|it| it.job.plan().behavior.silence_ns == 0);
-        for Connection { host, number, job, .. } in busy {
+        for Connection { host, number, job, .. } in busy.filter(|it| self.is_forwarded(it)) {
             let (_, port) = self.hosts[host].local_endpoint(number);
             if self.now_ns > self.progress.last_advance_ns(host, port) + SERVED_NS {
                 return Err(format!("a forwarded connection stalled without a majority: {job:?}"));
             }
+            self.coverage.count("outages", "forwarding without a majority");
         }
-        self.coverage.count("outages", "forwarding without a majority");
         Ok(())
     }
 
@@ -265,18 +275,19 @@ impl World {
     }
 
     fn check_remembered(&self, outage: &Outage) -> CheckResult {
-        if !self.plan.forwards_exchanges() {
-            return Ok(());
-        }
-
-        let mut count = 0;
-        for Connection { job, .. } in self.regulars(outage).filter(|it| self.is_lost(it.group)) {
+        let forwarded = self.regulars(outage).filter(|it| self.is_forwarded(it));
+        for connection in forwarded.filter(|it| self.is_lost(it.group)) {
+            let job = connection.job;
             if job.result != Some(JobResult::Done) && !self.is_excused(job) {
                 return Err(format!("a survivor lost a forwarded connection: {job:?}"));
             }
-            count += u64::from(job.result == Some(JobResult::Done));
+
+            let name = match self.is_bound_late(&connection) {
+                true => "a survivor kept a late-bound connection",
+                false => "a survivor kept a forwarded connection",
+            };
+            self.coverage.add("outages", name, u64::from(job.result == Some(JobResult::Done)));
         }
-        self.coverage.add("outages", "a survivor kept a forwarded connection", count);
         Ok(())
     }
 
