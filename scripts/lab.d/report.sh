@@ -78,4 +78,8 @@ start_over_memif() {
         --packets $((FORWARDED + ECHO_PORT)) --file-prefix holdfast-lab-generator
         --note "The generator is also the backend. There is no failover, because a memif connects it only to node a."
     )
+    [ $backup = own ] || generator_options+=(
+        --note "The latency is mostly sleep: the backup shares the generator's core, so it polls only every 100 µs."
+        --note "A relayed request waits 'in the gate' for it twice. With three cores, every poll loop spins."
+    )
 }
