@@ -1,26 +1,41 @@
-//! Matches the services, pools and backends of two configurations in O(n log n).
+//! Matches the services, pools and backends of two configurations in linear time.
 //!
 //! Keys need not be unique: a retired service has the name of its successor, and a pool may list a backend twice. The
 //! first match wins, so the old-to-new mapping is not the inverse of the new-to-old mapping. Connections use the
 //! old-to-new mapping, and inherited state uses the new-to-old mapping.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::hash::{BuildHasherDefault, Hash};
+
+use siphasher::sip::SipHasher13;
 
 use crate::pool::{FIRST_REMOVED, MAX_REMOVED, Pool, is_removed};
 use crate::retired::Files;
 use crate::settings::{BackendConfig, PoolSettings, ServiceKind, ServiceSettings, Settings};
 
+/// Searching a list of up to this length is faster than indexing it.
+const MAX_UNINDEXED: usize = 16;
+
+/// The indices of a list's items, by key. The hash needs no secret, because only the operator chooses the keys.
+pub(crate) type Indices<K> = HashMap<K, usize, BuildHasherDefault<SipHasher13>>;
+
 /// Returns, for each service in `from`, the index of the first service in `to` with the same name. If there is none, a
 /// service that only `to` has and that listens on the same port and VIPs is taken to be the same one, renamed.
 pub(crate) fn match_services(from: &Settings, to: &Settings) -> Vec<Option<u16>> {
     let (from, to) = (&from.services, &to.services);
-    // Retired services, which have no port, differ between shards.
-    let names: BTreeSet<_> = from.iter().filter(|it| it.port != 0).map(|it| &it.name).collect();
-    let is_new = |index: &usize| to[*index].port != 0 && !names.contains(&to[*index].name);
-    let by_name = first_matches(from, to, |service| &service.name);
-    let by_port = first_matches(from, to, |service| (service.port, &service.vips));
-    let matches = by_name.zip(by_port).map(|(named, other)| named.or_else(|| other.filter(is_new)));
-    matches.map(|index| u16::try_from(index?).ok()).collect()
+    let mut matches: Vec<_> = first_matches(from, to, |service| &service.name).collect();
+
+    if matches.contains(&None) {
+        // Retired services, which have no port, differ between shards.
+        let names = first_indices(from, |service| (service.port != 0).then_some(&service.name));
+        let is_new =
+            |index: &usize| to[*index].port != 0 && !names.contains_key(&Some(&to[*index].name));
+        let by_port = first_matches(from, to, |service| (service.port, &service.vips));
+        for (matched, other) in matches.iter_mut().zip(by_port) {
+            *matched = matched.or_else(|| other.filter(is_new));
+        }
+    }
+    matches.into_iter().map(|index| u16::try_from(index?).ok()).collect()
 }
 
 /// Returns the index and the new name of each renamed pool. A pool is renamed if a service replaces it with a new pool
@@ -30,9 +45,13 @@ pub(crate) fn renamed_pools<'a>(
     files: &Files,
     new: &'a Settings,
 ) -> BTreeMap<usize, &'a str> {
-    let mut old_names: BTreeSet<_> =
-        files.configured_pools(old).iter().map(|it| &it.name).collect();
-    let new_names: BTreeSet<_> = new.pools.iter().map(|it| &it.name).collect();
+    let new_names = first_indices(&new.pools, |pool| &pool.name);
+    let has_disappeared = |pool: &PoolSettings| !new_names.contains_key(&pool.name);
+    if !files.configured_pools(old).iter().any(has_disappeared) {
+        return BTreeMap::new();
+    }
+
+    let mut old_names = first_indices(files.configured_pools(old), |pool| &pool.name);
     let services = &old.services[..files.configured().len()];
     let successors = services.iter().zip(match_services(old, new));
     let pairs: BTreeSet<_> = successors
@@ -44,11 +63,11 @@ pub(crate) fn renamed_pools<'a>(
     let mut renamed = BTreeMap::new();
     for (index, other) in pairs {
         let (before, after) = (&old.pools[index], &new.pools[other]);
-        if !new_names.contains(&before.name)
+        if has_disappeared(before)
             && !renamed.contains_key(&index)
             && first_matches(&before.backends, &after.backends, BackendConfig::key)
                 .any(|it| it.is_some())
-            && old_names.insert(&after.name)
+            && old_names.insert(&after.name, index).is_none()
         {
             renamed.insert(index, after.name.as_str());
         }
@@ -169,18 +188,27 @@ impl PoolMatch {
 }
 
 /// Returns, for each item in `from`, the index of the first item in `to` with the same key.
-fn first_matches<'a, T, K: Ord>(
+fn first_matches<'a, T, K: Eq + Hash>(
     from: &'a [T],
     to: &'a [T],
     key: impl Fn(&'a T) -> K,
 ) -> impl Iterator<Item = Option<usize>> {
-    // Equal keys are ordered by index.
-    let mut sorted: Vec<(K, usize)> = to.iter().map(&key).zip(0..).collect();
-    sorted.sort_unstable();
-    from.iter().map(key).map(move |wanted| {
-        let (found, index) = sorted.get(sorted.partition_point(|(key, _)| *key < wanted))?;
-        (*found == wanted).then_some(*index)
+    let indices = (to.len() > MAX_UNINDEXED).then(|| first_indices(to, &key));
+    from.iter().map(move |item| {
+        let wanted = key(item);
+        match &indices {
+            Some(indices) => indices.get(&wanted).copied(),
+            None => to.iter().position(|other| key(other) == wanted),
+        }
     })
+}
+
+/// Returns the index of the first item with each key.
+pub(crate) fn first_indices<'a, T, K: Eq + Hash>(
+    items: &'a [T],
+    key: impl Fn(&'a T) -> K,
+) -> Indices<K> {
+    items.iter().enumerate().rev().map(|(index, item)| (key(item), index)).collect()
 }
 
 #[cfg(test)]
@@ -193,7 +221,8 @@ mod tests {
         // Generate all lists of up to four items from three different keys.
         let list = |len, code: u32| (0..len).map(|at| code / 3u32.pow(at) % 3).collect();
         let lists = (0..=4).flat_map(|len| (0..3u32.pow(len)).map(move |code| list(len, code)));
-        let lists: Vec<Vec<u32>> = lists.collect();
+        let mut lists: Vec<Vec<u32>> = lists.collect();
+        lists.push((0..2 * MAX_UNINDEXED as u32).map(|at| at % 2).collect());
         for from in &lists {
             for to in &lists {
                 let expected = from.iter().map(|item| to.iter().position(|other| other == item));

@@ -21,6 +21,8 @@ const TURN: u64 = 100_000;
 pub(crate) const CONNECTION: u64 = 500;
 /// Visiting one element of a linked list or a table.
 pub(crate) const ENTRY: u64 = 4;
+/// Carrying a connection, or an entry of the settings, through a reload.
+pub(crate) const RELOADED: u64 = 250;
 /// Handling a TLS record or an HTTP message, apart from its bytes.
 pub(crate) const MESSAGE: u64 = 400;
 /// Deriving new TLS traffic keys.

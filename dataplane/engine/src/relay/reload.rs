@@ -66,8 +66,8 @@ impl RelayContext<'_> {
     /// Creates the pools of the new configuration. Each inherits the state of its predecessor.
     fn replace_pools(&mut self, old_config: &Settings, is_unchecked: IsUnchecked<'_>) {
         let new_config = self.config;
-        let new_pools = Pool::all_of(new_config, self.index);
-        let old_pools = std::mem::replace(self.pools, new_pools);
+        let new_pools = new_config.pools.iter().map(|pool| Pool::new(new_config, pool, self.index));
+        let old_pools = std::mem::replace(self.pools, new_pools.collect());
         let new_to_old = PoolMap::new(&new_config.pools, &old_config.pools);
 
         for (index, (pool, config)) in self.pools.iter_mut().zip(&new_config.pools).enumerate() {
@@ -76,6 +76,8 @@ impl RelayContext<'_> {
                 let old_settings = &old_config.pools[matched.index];
                 let old_pool = &old_pools[matched.index];
                 pool.inherit(config, old_settings, old_pool, matched);
+            } else {
+                pool.stagger(config, self.index);
             }
             pool.withhold_new(matched, |backend| is_unchecked(index, backend));
             if let Some(matched) = matched {

@@ -1,12 +1,12 @@
 //! Decides which services a reload retires. A service is retired if anything that its connections may still use has
 //! changed.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::{Files, KeptPools, Retired};
 use crate::content::Content;
-use crate::renumbering::match_services;
+use crate::renumbering::{Indices, first_indices, match_services};
 use crate::settings::{
     Balance, Clients, PoolSettings, ServiceKind, ServiceLimits, ServiceSettings, Settings,
 };
@@ -25,7 +25,8 @@ pub(crate) struct Needs {
 
 /// A shard's services after a reload.
 pub(crate) struct Plan {
-    pub config: Settings,
+    /// Shared with the other shards, unless something is retired.
+    pub config: Arc<Settings>,
     pub files: Files,
     /// The new number of each old service that has connections.
     pub numbers: Vec<Option<u16>>,
@@ -36,7 +37,7 @@ struct Planner<'a> {
     old: &'a Settings,
     plan: Plan,
     /// The index of each pool of the plan, by name.
-    pool_indices: BTreeMap<&'a str, usize>,
+    pool_indices: Indices<&'a str>,
 }
 
 impl Files {
@@ -47,14 +48,12 @@ impl Files {
         old: &Settings,
         needs: &[Needs],
         used_pools: impl Iterator<Item = u16>,
-        config: &Settings,
+        config: &Arc<Settings>,
         content: &Arc<Content>,
     ) -> Plan {
         let files = Files::new(Arc::clone(content), config);
-        let plan = Plan { config: config.clone(), files, numbers: Vec::new() };
-        // The first of several pools with the same name wins.
-        let pools = config.pools.iter().enumerate().rev();
-        let pool_indices = pools.map(|(index, pool)| (pool.name.as_str(), index)).collect();
+        let plan = Plan { config: Arc::clone(config), files, numbers: Vec::new() };
+        let pool_indices = first_indices(&config.pools, |pool| pool.name.as_str());
         let mut planner = Planner { old_files: self, old, plan, pool_indices };
         let successors = match_services(old, config);
         for (service, needs) in (0..).zip(needs) {
@@ -107,7 +106,7 @@ impl Planner<'_> {
             service.kind = ServiceKind::Relay { pool: self.keep_pool(pool) };
         }
         (service.limits, service.backlog) = (old.limits.clone(), old.backlog);
-        self.plan.config.0.services.push(service);
+        Arc::make_mut(&mut self.plan.config).0.services.push(service);
         let pools = (old_files.rules_of(number) == Some(number)).then_some(pools);
         let connections = needs.connections;
         self.plan.files.retired.push(Retired { connections, digest, content, successor, pools });
@@ -132,7 +131,8 @@ impl Planner<'_> {
         let (pool, plan) = (&self.old.pools[usize::from(old_index)], &mut self.plan);
         let index = *self.pool_indices.entry(&pool.name).or_insert_with(|| {
             // A removed pool gets no new clients, so it forgets the old ones.
-            plan.config.0.pools.push(PoolSettings { sticky_us: 0, ..pool.clone() });
+            let retired = PoolSettings { sticky_us: 0, ..pool.clone() };
+            Arc::make_mut(&mut plan.config).0.pools.push(retired);
             plan.config.pools.len() - 1
         });
         u16::try_from(index).unwrap_or(u16::MAX)

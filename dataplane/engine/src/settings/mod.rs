@@ -65,6 +65,13 @@ impl Settings {
     pub fn to_builder(&self) -> SettingsBuilder {
         self.0.clone()
     }
+
+    /// Returns the number of services, routes, pools and backends.
+    #[must_use]
+    pub fn entries(&self) -> usize {
+        let services = self.services.iter().map(|service| 1 + service.clients.routes.len());
+        services.chain(self.pools.iter().map(|pool| 1 + pool.backends.len())).sum()
+    }
 }
 
 impl Deref for Settings {

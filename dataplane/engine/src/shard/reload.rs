@@ -16,6 +16,7 @@ use crate::pool::{IsUnchecked, unchecked};
 use crate::renumbering::{PoolMap, renamed_pools};
 use crate::retired::{Needs, Plan};
 use crate::settings::{CommitRule, ServiceKind, Settings, SettingsBuilder};
+use crate::work;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReloadError {
@@ -40,7 +41,9 @@ impl Settings {
             pools: Vec::new(),
             sources: crate::settings::SourceLimits::default(),
             forbids_tls: false,
-            ..config.to_builder()
+            vips: config.vips.clone(),
+            tcp: config.tcp.clone(),
+            ..config.0
         };
         if fixed_settings(self) != fixed_settings(new) {
             return Err(ReloadError::Fixed);
@@ -80,7 +83,7 @@ impl Shard {
         if changes_sources {
             self.group.publish_sources(&self.usage, false);
         }
-        let old = std::mem::replace(&mut self.config, Arc::new(new));
+        let old = std::mem::replace(&mut self.config, new);
         self.files = files;
         self.reserve();
         self.renumber(&old, &numbers);
@@ -97,6 +100,13 @@ impl Shard {
             connections!(self).migrate_http(id);
         }
         self.send_all(egress, self.config.max_packets_per_step);
+    }
+
+    /// Estimates the [work](crate::work) of a reload to settings of the current size.
+    #[must_use]
+    pub fn reload_work(&self) -> u64 {
+        let connections = self.slots.all().len() + self.forwarding.all().len();
+        (self.config.entries() + connections) as u64 * work::RELOADED
     }
 
     /// Returns what the connections of each service may still use.

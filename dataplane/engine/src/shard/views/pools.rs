@@ -25,6 +25,12 @@ impl<'a> PoolsView<'a> {
         &self.shard.config.pools
     }
 
+    /// Like [`settings`](Self::settings), without the removed pools.
+    #[must_use]
+    pub fn configured(self) -> &'a [PoolSettings] {
+        self.shard.files.configured_pools(&self.shard.config)
+    }
+
     /// Returns the counters of each pool, in configuration order.
     pub fn counts(self) -> impl Iterator<Item = PoolCounts> {
         self.shard.pools.iter().map(|pool| pool.counts)

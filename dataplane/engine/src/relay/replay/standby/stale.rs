@@ -207,6 +207,10 @@ pub(in crate::relay) fn marks_before_reload<'a>(
     cx: &RelayContext<'_>,
     old: &'a Settings,
 ) -> OldMarks<'a> {
+    if !cx.config.pools.iter().any(PoolSettings::is_stateful) {
+        return OldMarks::new();
+    }
+
     let pools = old.pools.iter().zip(cx.pools.iter()).enumerate();
     // A retired pool may have the name of a renamed one, and must not replace it.
     pools
@@ -248,8 +252,8 @@ pub(in crate::relay) fn reload_standbys(cx: &mut RelayContext<'_>, old: &OldMark
             let known = by_address.get(&address).filter(|_| is_stateful);
             *own = known.map(|(staleness, _)| *staleness).unwrap_or_default();
             // A backend that joins another one has missed that backend's client data.
-            let joins = earlier(address).is_none() || preferred.is_some_and(|it| it != address);
-            if has_data && joins {
+            let joins = || earlier(address).is_none() || preferred.is_some_and(|it| it != address);
+            if has_data && joins() {
                 *own = own.marked(ReplayCause::MissedWrite);
                 cx.pools[index].is_unrecorded |= cx.group.is_enabled();
             }
