@@ -5,6 +5,7 @@ mod clients;
 mod forwarded;
 mod scan;
 
+use crossbeam::channel::Sender;
 use engine::shard::{ConnectionId, ConnectionInfo, Shard};
 use replication::Tail;
 
@@ -22,12 +23,27 @@ use crate::replica::{Fault, apply_log};
 
 use super::Group;
 
+/// A summary of shards that are too large for one iteration.
+pub(super) struct PartialSummary {
+    reply_to: Sender<Summary>,
+    shards: Vec<ShardSummary>,
+}
+
 impl<N: Nic> Group<N> {
     /// Responds to all pending queries. A response is dropped if the requester is no longer waiting.
     pub(crate) fn handle_queries(&mut self, now_us: u64, io: &mut Io<N>) {
-        while let Ok(query) = self.queries.try_recv() {
+        if let Some(partial) = self.partial_summary.take() {
+            self.continue_summary(partial, now_us, io);
+        }
+
+        while self.partial_summary.is_none()
+            && let Ok(query) = self.queries.try_recv()
+        {
             match query {
-                Query::Summary(reply_to) => drop(reply_to.try_send(self.summary(now_us, io))),
+                Query::Summary(reply_to) => {
+                    let partial = PartialSummary { reply_to, shards: Vec::new() };
+                    self.continue_summary(partial, now_us, io);
+                }
                 Query::Connections(index, reply_to) => {
                     drop(reply_to.try_send(self.connections(index, now_us)));
                 }
@@ -133,7 +149,28 @@ impl<N: Nic> Group<N> {
         LatencySummary { worker: io.index, since_us, latency, untimed_packets }
     }
 
-    fn summary(&self, now_us: u64, io: &Io<N>) -> Summary {
+    /// Adds the next shards to a summary, and sends it if it is complete.
+    fn continue_summary(&mut self, partial: PartialSummary, now_us: u64, io: &Io<N>) {
+        let PartialSummary { reply_to, mut shards } = partial;
+        let slots = &self.replica.stepper.shards.slots;
+
+        // A reload or a change of roles may have outdated the earlier parts.
+        let pairs = shards.iter().zip(slots);
+        let current = pairs.take_while(|(summary, slot)| {
+            (summary.index, summary.settings) == (slot.index, slot.settings)
+        });
+        shards.truncate(current.count());
+
+        let next = self.replica.stepper.next_shards(shards.len());
+        shards.extend(slots[next].iter().map(shard_summary));
+        if shards.len() < slots.len() {
+            self.partial_summary = Some(PartialSummary { reply_to, shards });
+        } else {
+            drop(reply_to.try_send(self.summary(shards, now_us, io)));
+        }
+    }
+
+    fn summary(&self, shards: Vec<ShardSummary>, now_us: u64, io: &Io<N>) -> Summary {
         let channels = &self.replica.stepper.log.channels;
         let sessions = channels.iter().map(|channel| SessionSummary {
             peer: channel.peer,
@@ -173,7 +210,7 @@ impl<N: Nic> Group<N> {
             unconfirmed_since_us: unconfirmed.fold(None, earliest),
             logged: logged.0,
             committed: committed.0,
-            shards: self.replica.stepper.shards.slots.iter().map(shard_summary).collect(),
+            shards,
             neighbors: io.ports.lan.neighbors.known(),
             transfer_pause_ns: self.replica.stepper.log.transfer_pause_ns,
             events_lost,

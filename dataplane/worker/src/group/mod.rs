@@ -22,6 +22,7 @@ use crate::query::Query;
 use crate::replica::{Replica, State, Stepper};
 
 use self::backend_scans::BackendScans;
+use self::inspect::PartialSummary;
 use self::main_worker::MainWorker;
 pub(crate) use self::receive::strip_priority;
 
@@ -31,6 +32,8 @@ pub struct Group<N: Nic> {
     pub(crate) monitor: Monitor<N::Frame>,
     main: MainWorker,
     queries: Receiver<Query>,
+    /// Further queries wait for this one.
+    partial_summary: Option<PartialSummary>,
     unserved: Unserved,
     overload: OverloadWatch,
     scans: BackendScans,
@@ -53,7 +56,17 @@ impl<N: Nic> Group<N> {
         let main = MainWorker::default();
         let overload = OverloadWatch::default();
         let scans = BackendScans::default();
-        Group { replica, monitor, main, queries, unserved, overload, scans, stalled_until_us: 0 }
+        Group {
+            replica,
+            monitor,
+            main,
+            queries,
+            partial_summary: None,
+            unserved,
+            overload,
+            scans,
+            stalled_until_us: 0,
+        }
     }
 
     /// Records that the poll loop stalled for longer than the detection timeout.
@@ -128,12 +141,15 @@ impl<N: Nic> Group<N> {
         self.replica.stepper.ownership.serves() && !self.replica.blocked
     }
 
-    pub(crate) fn has_queries(&self) -> bool {
-        !self.queries.is_empty()
+    /// Returns whether housekeeping has work that should not wait for its next period.
+    pub(crate) fn needs_housekeeping(&self) -> bool {
+        !self.queries.is_empty() || self.partial_summary.is_some() || self.monitor.is_syncing()
     }
 
     pub(crate) fn housekeeping(&mut self, now_us: u64, io: &mut Io<N>) {
-        self.handle_queries(now_us, io);
+        if !self.replica.reload.take_yield() {
+            self.handle_queries(now_us, io);
+        }
         self.replica.stepper.end_unused_leases();
         self.replica.stepper.log.resolve_peers(now_us, io);
         self.overload.poll(now_us, &mut self.replica, io);
@@ -147,14 +163,16 @@ impl<N: Nic> Group<N> {
     }
 
     fn scan_backends(&mut self, now_us: u64, io: &mut Io<N>) {
-        // All shards have the same backends, so the first shard is sufficient.
-        let backends = self.shards().take(1).flat_map(|shard| shard.pools().backends().flatten());
-        io.resolve_backends(now_us, backends.filter_map(|backend| backend.addr));
+        if !self.monitor.is_syncing() {
+            // All shards have the same backends, so the first shard is sufficient.
+            let pools = self.shards().take(1).flat_map(|shard| shard.pools().backends());
+            io.resolve_backends(now_us, pools.flatten().filter_map(|backend| backend.addr));
+        }
         self.monitor.sync_shards(now_us, &mut self.replica, io);
 
         // A shard's queue holds only a few commands, so further changes may be waiting.
         let Stepper { shards, config, .. } = &self.replica.stepper;
-        if shards.slots.iter().all(|slot| slot.commands.is_empty()) {
+        if !self.monitor.is_syncing() && shards.slots.iter().all(|slot| slot.commands.is_empty()) {
             let backends = config.shard.pools.iter().map(|pool| pool.backends.len()).sum();
             self.scans.pause(now_us, backends);
         }

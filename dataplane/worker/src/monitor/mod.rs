@@ -38,6 +38,8 @@ pub(crate) struct Monitor<F> {
     /// The checker, present on the main worker if any checks are configured.
     checker: Option<Checker<F>>,
     next_sync_us: u64,
+    /// The shard with which the comparison continues, or 0 if it is complete.
+    next_shard: usize,
     /// A state transfer to this node has been in progress since the shards were last compared with the results.
     was_joining: bool,
     pub summary: CheckSummary,
@@ -77,6 +79,7 @@ impl<F: Frame> Monitor<F> {
             runs_checks,
             checker,
             next_sync_us: 0,
+            next_shard: 0,
             was_joining: false,
             summary,
             first_results_deadline_us: None,
@@ -161,10 +164,55 @@ impl<F: Frame> Monitor<F> {
         if !Arc::ptr_eq(&self.findings, findings) {
             self.reconfigure(now_us, findings, io);
         }
-        if !replica.switch_when_checked(now_us, false) || now_us < self.next_sync_us {
+        // The first shard comes with the rest of the work. Large ones after it take a call each.
+        let first = std::mem::take(&mut self.next_shard);
+        if !replica.switch_when_checked(now_us, false) || first == 0 && now_us < self.next_sync_us {
             return;
         }
+        if first == 0 {
+            self.next_sync_us = now_us + SYNC_INTERVAL_US;
+            self.update_checks(now_us, replica, io);
+        }
 
+        let shards = replica.stepper.next_shards(first);
+        if shards.end < replica.stepper.shards.slots.len() && replica.stepper.ownership.serves() {
+            self.next_shard = shards.end;
+        }
+        let all_applied =
+            replica.apply_findings(&self.findings, shards, io, |command, check, io| {
+                if let Some(Checker { prober, .. }) = &self.checker {
+                    let fault = check.and_then(|check| prober.fault(check, command.backend));
+                    watch::report(now_us, command, fault, io);
+                }
+            });
+        if !all_applied {
+            self.next_sync_us = now_us;
+        }
+
+        if first == 0
+            && let Some(Checker { watch, prober, .. }) = &mut self.checker
+        {
+            watch.poll(now_us, &self.findings, replica, io);
+            self.summary.outcomes = match replica.upcoming_checks() {
+                // The indices of an upcoming configuration would mean nothing to the peers.
+                Some(_) => Outcomes::default(),
+                None => prober.settled_outcomes(now_us),
+            };
+        }
+    }
+
+    /// Returns whether [`sync_shards`](Self::sync_shards) has left shards for its next call.
+    pub fn is_syncing(&self) -> bool {
+        self.next_shard > 0
+    }
+
+    /// Adapts the checks to the first shard, and reports their first results.
+    fn update_checks<N: Nic<Frame = F>>(
+        &mut self,
+        now_us: u64,
+        replica: &Replica<N>,
+        io: &mut Io<N>,
+    ) {
         if self.summary.awaits_results {
             let deadline_us = self
                 .first_results_deadline_us
@@ -190,23 +238,6 @@ impl<F: Frame> Monitor<F> {
         }
         if let Some(slot) = slot {
             self.report_first_failures(now_us, &slot.shard, replica.stepper.ownership.serves(), io);
-        }
-
-        let all_applied = replica.apply_findings(&self.findings, io, |command, check, io| {
-            if let Some(Checker { prober, .. }) = &self.checker {
-                let fault = check.and_then(|check| prober.fault(check, command.backend));
-                watch::report(now_us, command, fault, io);
-            }
-        });
-        self.next_sync_us = if all_applied { now_us + SYNC_INTERVAL_US } else { now_us };
-
-        if let Some(Checker { watch, prober, .. }) = &mut self.checker {
-            watch.poll(now_us, &self.findings, replica, io);
-            self.summary.outcomes = match replica.upcoming_checks() {
-                // The indices of an upcoming configuration would mean nothing to the peers.
-                Some(_) => Outcomes::default(),
-                None => prober.settled_outcomes(now_us),
-            };
         }
     }
 

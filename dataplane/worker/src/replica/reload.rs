@@ -2,6 +2,8 @@
 //! all in-sync nodes have them, the primary logs the settings number for each shard, and the shard uses the settings
 //! from that record on. If a takeover interrupts this, the next primary logs the records for the remaining shards.
 //!
+//! Large shards switch in separate iterations, so that heartbeats and forwarded packets pass in between.
+//!
 //! A new backend gets no client until it has passed its health check. If that would leave a pool without a backend, the
 //! primary runs the new checks first, and serves with the old settings meanwhile.
 //!
@@ -44,17 +46,30 @@ pub(crate) struct Reload {
     upcoming: Option<Upcoming>,
     /// Some shards may need to switch to new settings before their next step.
     pub(super) is_due: bool,
+    /// The last call of [`sync`](Self::sync) has left shards for the next iteration, because its time was up.
+    has_yielded: bool,
     /// Whether the current settings have a pool with a single writer or a standby.
     pub has_writers: bool,
 }
 
 impl Reload {
     pub fn new(config: &GroupConfig) -> Reload {
-        Reload { upcoming: None, is_due: false, has_writers: config.has_writers() }
+        Reload {
+            upcoming: None,
+            is_due: false,
+            has_yielded: false,
+            has_writers: config.has_writers(),
+        }
     }
 
     pub(super) fn announce(&mut self, now_us: u64, number: u64) {
         self.upcoming = Some(Upcoming { number, since_us: now_us });
+    }
+
+    /// Returns whether the shards have been switching since the last call, and may therefore disagree on the indices of
+    /// services and pools.
+    pub fn take_yield(&mut self) -> bool {
+        std::mem::take(&mut self.has_yielded)
     }
 
     /// Switches all shards of a primary to the current settings, and aborts downloads whose files are missing. Returns
@@ -62,6 +77,7 @@ impl Reload {
     pub(super) fn sync<N: Nic>(
         &mut self,
         stepper: &mut Stepper<N>,
+        held_pools: &[u16],
         now: Now,
         io: &mut Io<N>,
     ) -> bool {
@@ -85,7 +101,7 @@ impl Reload {
                 continue;
             }
             let had_clients = stepper.shards.slots[index].shard.pools().has_sticky_clients();
-            let on_backups = pools_on_backups(&stepper.shards.slots[index].shard);
+            let on_backups = pools_on_backups(&stepper.shards.slots[index].shard, settings);
             if !stepper.log_and_step(index, now, settings.as_input(&unchecked), io) {
                 return false;
             }
@@ -96,6 +112,12 @@ impl Reload {
             );
             stepper.shards.slots[index].leave_backups(&on_backups, settings);
 
+            stepper.shards.charge_reload(index);
+            // Packets must not arrive while the indices of held pools are valid in only some shards.
+            if stepper.shards.budget.is_spent() && held_pools.is_empty() {
+                self.has_yielded = true;
+                return false;
+            }
             // Dropping the sticky clients of all shards at once could delay the heartbeats.
             if had_clients {
                 return false;
@@ -109,6 +131,11 @@ impl Reload {
 }
 
 impl<F> Shards<F> {
+    /// Accounts for the reload that the shard at `index` has just applied.
+    pub(super) fn charge_reload(&mut self, index: usize) {
+        self.budget.charge(self.slots[index].shard.reload_work());
+    }
+
     /// Frees older settings once all shards use the current ones.
     pub(super) fn drop_old_settings(&mut self) {
         if self.slots.iter().all(|slot| slot.settings == self.known.current) {

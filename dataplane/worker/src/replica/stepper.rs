@@ -1,6 +1,8 @@
 //! The shards, together with the log of their inputs. This is the only path by which a primary changes a shard: it
 //! checks for space, runs the step, and logs its decisions and its input.
 
+use std::ops::Range;
+
 use contract::GateMode;
 use engine::shard::{Input, Shard};
 use engine::time::Instant;
@@ -13,7 +15,7 @@ use crate::nic::Nic;
 
 use super::encoding::{self, encode};
 use super::log::WorkerLog;
-use super::primary::budget::Budget;
+use super::primary::budget::{Budget, ENTRIES_PER_ITERATION};
 use super::primary::early::LastSent;
 use super::primary::egress::FrameEgress;
 use super::shards::{Shards, Slot, Waiting};
@@ -89,6 +91,13 @@ impl<N: Nic> Stepper<N> {
     #[inline]
     pub fn now(&mut self, local_us: u64) -> Now {
         Now { shard: self.shards.time(local_us), local_us }
+    }
+
+    /// Returns the shards from index `first` on whose services and backends one iteration may visit.
+    pub fn next_shards(&self, first: usize) -> Range<usize> {
+        let count = (ENTRIES_PER_ITERATION / self.config.shard.entries().max(1)).max(1);
+        let all = self.shards.slots.len();
+        first.min(all)..all.min(first + count)
     }
 
     /// Logs an input and steps the shard at `index`. Returns false if the input is blocked by back-pressure.

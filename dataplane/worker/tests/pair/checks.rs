@@ -175,6 +175,18 @@ fn reload_to(world: &mut World, name: &str, config: &SettingsBuilder, checks: &[
 }
 
 #[test]
+fn results_reach_every_large_shard() {
+    let mut world = World::with(9, 2, [1, 1], &crate::world::enlarged(relay()));
+    listen(&mut world, 9001);
+    world.clients[0].serve(None);
+    world.run_for(SETTLE_US);
+
+    for shard in world.shards(0) {
+        assert!(shard.pools[0].1.iter().map(|backend| backend.down).eq([true, false]));
+    }
+}
+
+#[test]
 fn reload_adds_changes_and_removes_checks() {
     let mut world = World::with(9, 2, [2, 1], &relay());
     listen(&mut world, 9001);

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use contract::Role;
 use crossbeam::channel::Sender;
 use engine::content::Content;
-use engine::settings::{ServiceKind, ServiceSettings, SettingsBuilder};
+use engine::settings::{PoolSettings, ServiceKind, ServiceSettings, SettingsBuilder};
 use worker::{LoadedSettings, Query};
 
 use crate::client::Workload;
 use crate::start_all;
-use crate::world::{World, offer, shard_config};
+use crate::world::{World, enlarged, offer, relay_config, shard_config};
 
 pub const NEW: &str = "new configuration";
 
@@ -61,6 +61,53 @@ fn reload_under_load_survives_primary_failure_at_any_time() {
         world.start(1, Workload::Echo(20_000));
         world.run_clients();
     }
+}
+
+/// Returns the pools of each shard that has any.
+fn pools(world: &World, node: usize) -> Vec<&[PoolSettings]> {
+    let shards = world.nodes[node].workers[0].groups()[0].shards();
+    shards.map(|shard| shard.pools().settings()).filter(|pools| !pools.is_empty()).collect()
+}
+
+#[test]
+fn large_shards_switch_in_separate_iterations_and_share_their_settings() {
+    let mut world = World::new(75, 3);
+    start_all(&mut world);
+    let large = enlarged(relay_config("added", &[50], 80));
+    (0..2).for_each(|node| register_settings(&mut world, node, large.clone()));
+    world.reload(&offer(NEW));
+
+    for node in 0..2 {
+        for switched in 1..=4 {
+            world.run(1_000_000, |world| pools(world, node).len() >= switched);
+            assert_eq!(pools(&world, node).len(), switched, "node {node}");
+            // The backup receives all records at once.
+            if (node, switched) == (0, 1) {
+                world.pause(1, 1_000);
+            }
+        }
+        assert!(pools(&world, node).windows(2).all(|pair| std::ptr::eq(pair[0], pair[1])));
+    }
+
+    world.run_clients();
+    world.fail_over();
+    assert_eq!(settings(&mut world, 1), [offer(NEW).number(); 4]);
+}
+
+#[test]
+fn summary_of_large_shards_takes_an_iteration_for_each() {
+    let mut world = World::with(76, 1, [1, 1], &enlarged(shard_config()));
+    let (sender, receiver) = crossbeam::channel::bounded(1);
+    world.nodes[0].queries[0].try_send(Query::Summary(sender)).unwrap();
+
+    // A worker that spins handles its queries only in some iterations.
+    let iterations = (1..1_000).find(|_| {
+        world.run_node(0);
+        !receiver.is_empty()
+    });
+    assert!(iterations > Some(3 * 64), "{iterations:?}");
+    let shards = receiver.recv().unwrap().shards;
+    assert!(shards.iter().map(|shard| shard.index).eq(0..4));
 }
 
 #[test]

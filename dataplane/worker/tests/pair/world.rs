@@ -100,6 +100,13 @@ pub fn relay_config(pool: &str, hosts: &[u8], port: u16) -> SettingsBuilder {
     config
 }
 
+/// Adds so many services that an iteration of the poll loop has time for only one shard.
+pub fn enlarged(mut config: SettingsBuilder) -> SettingsBuilder {
+    let service = |port| ServiceSettings::new(&format!("port-{port}"), port, ServiceKind::Echo);
+    config.services.extend((10_000..14_100).map(service));
+    config
+}
+
 /// Returns a node's own IPv6 address on the LAN.
 pub fn own_v6(node: usize) -> Ipv6Addr {
     Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, 1 + node as u16)
@@ -622,6 +629,8 @@ impl World {
         let pending =
             nodes.map(|node| self.nodes[node].queries.iter().map(send).collect::<Vec<_>>());
         (0..200).for_each(|_| self.step());
+        // The summary of large shards takes several rounds of housekeeping.
+        self.run(1_000_000, |_| pending.iter().flatten().all(|receiver| !receiver.is_empty()));
         pending.map(|receivers| {
             receivers.iter().map(|receiver| receiver.try_recv().expect("a response")).collect()
         })

@@ -139,6 +139,7 @@ fn apply_input<F: Frame>(
             Ok::<_, InputError>(())
         })??;
         if record.kind == RecordKind::Settings {
+            shards.charge_reload(index);
             shards.drop_old_settings();
         }
     }

@@ -34,11 +34,17 @@ fn available_regular(shard: &Shard, index: u16, pool: &PoolSettings) -> Option<u
     regular.map(|(backend, _)| backend).find(|backend| shard.pools().is_available(index, *backend))
 }
 
-/// Returns the names of the pools in which no regular backend is available.
-pub(in crate::replica) fn pools_on_backups(shard: &Shard) -> BTreeSet<String> {
-    let (settings, _) = shard.current_settings();
+/// Returns the names of the pools in which no regular backend is available, if that matters to the `new` settings.
+pub(in crate::replica) fn pools_on_backups(
+    shard: &Shard,
+    new: &LoadedSettings,
+) -> BTreeSet<String> {
+    if !new.checks.checks.iter().any(|check| check.resets_backups) {
+        return BTreeSet::new();
+    }
+
     let pools = (0..)
-        .zip(&settings.pools)
+        .zip(shard.pools().configured())
         .filter(|(index, pool)| available_regular(shard, *index, pool).is_none());
     pools.map(|(_, pool)| pool.name.clone()).collect()
 }

@@ -3,8 +3,8 @@
 
 /// The work after which an iteration starts no further step. It takes roughly a millisecond.
 const WORK_PER_ITERATION: u64 = 1_000_000;
-/// The number of connections after which an iteration starts no further pass over a whole table.
-const ENTRIES_PER_ITERATION: usize = 4096;
+/// The number of connections, or of entries of the settings, after which an iteration starts no further pass over a shard.
+pub(in crate::replica) const ENTRIES_PER_ITERATION: usize = 4096;
 /// The part of a snapshot that an iteration saves or restores. It takes less than a millisecond.
 pub(in crate::replica) const SNAPSHOT_BYTES_PER_ITERATION: usize = 256 << 10;
 

@@ -1,5 +1,7 @@
 //! Backend commands from operators and health checks. They are logged, so their effects survive a takeover.
 
+use std::ops::Range;
+
 use engine::shard::{BackendChange, BackendUpdate, Input};
 
 use super::decisions::Decisions;
@@ -60,12 +62,13 @@ impl<N: Nic> Replica<N> {
         all_queued
     }
 
-    /// Converts health check results into commands while this node is active. `report` is called for each change in
+    /// Converts health check results into commands for `shards` while this node is active. `report` is called for each change in
     /// the first shard, which the main worker owns, with the index of the pool's check. Returns false if some commands
     /// could not be queued.
     pub fn apply_findings(
         &mut self,
         findings: &Findings,
+        shards: Range<usize>,
         io: &mut Io<N>,
         mut report: impl FnMut(&BackendUpdate, Option<usize>, &mut Io<N>),
     ) -> bool {
@@ -74,7 +77,7 @@ impl<N: Nic> Replica<N> {
             return true;
         }
         let mut all_queued = true;
-        for slot in &mut self.stepper.shards.slots {
+        for slot in &mut self.stepper.shards.slots[shards] {
             if !slot.commands.is_empty() {
                 all_queued = false;
                 continue;
