@@ -176,6 +176,10 @@ impl Translation {
     /// has held, which it sends once.
     fn check_first_bytes(&self, client: &Leg, segment: &Segment) -> Verdict<Translation> {
         let backend = self.sides[BACKEND];
+        if segment.seq == backend.first_received && segment.payload.is_empty() {
+            return Ok(self.clone());
+        }
+
         let header_seq = backend.first_received.wrapping_sub(self.header.len() as u32);
         if segment.seq == header_seq && segment.payload == self.header {
             let held_sent = self.held_sent.max(self.header.len());
