@@ -66,8 +66,9 @@ no-fast-path-connections | no_fast_path_crr  | stream_crr haproxy_crr   | -     
 # The proxies run in the middle of the stages that are compared with them.
 SHARED_STAGES=(
     no_fast_path flood tap_relay pmd_relay host relay_pair proxies forward_pair relay host_forward conntrackd dnat
-    pmd_forward plain_proxies plain_dnat tap_forward relay_1g flood_1g memif memif_pair single paired confirm_each confirm_late
-    rule_early rule_all rule_none rule_all3 rule_majority tls_pair tls_proxies
+    pmd_forward plain_proxies plain_dnat tap_forward relay_1g flood_1g memif memif_nap memif_pair single paired
+    confirm_each confirm_late rule_early rule_all rule_none rule_all3 rule_majority tls_pair tls_proxies
+    named_relay named_host named_proxies named_socket
 )
 
 EXTRA_COMPARISONS='
