@@ -157,7 +157,8 @@ impl RelayContext<'_> {
         let is_fresh = backend.state == State::Established && backend.bytes_in == 0;
         let id = relay.other().filter(|_| is_fresh)?;
         let index = relay.own_backend;
-        let pool = relay.pool()?;
+        // After a reload, the pool may relay, and a restored shard may have no table at all.
+        let pool = relay.pool().filter(|&pool| self.config.pools[pool].forwards())?;
 
         let packets = if has_entry { *budget } else { 0 };
         if let Some(obstacle) = self.obstacle(self.slots.tcb(id)?, leg, pool, packets) {

@@ -59,6 +59,12 @@ impl Harness {
         Harness { shard: copy_of(&self.shard, &self.config), config: self.config.clone(), ..*self }
     }
 
+    pub fn reload(&mut self, config: SettingsBuilder) {
+        let now = self.now();
+        reload(&mut self.shard, now, &config, &mut Recorder::default());
+        self.config = config;
+    }
+
     pub fn guard(&self) -> Guard {
         Guard::new(&self.config.clone().build().unwrap(), 64)
     }

@@ -264,6 +264,26 @@ fn relaying_pool_acknowledges_at_once_and_never_binds() {
 }
 
 #[test]
+fn restored_shard_makes_the_same_decision_after_a_reload() {
+    let relaying = config().with(|it| it.pools[0].mode = PoolMode::Relay);
+    let without_service = config().with(|it| {
+        it.services = vec![ServiceSettings::new("echo", 7, ServiceKind::Echo)];
+        it.pools.clear();
+    });
+
+    for (new, bindings) in [(relaying, 0), (without_service, 1)] {
+        let mut client = usual_client();
+        let syn = client.request(b"hello");
+        client.node.reload(new);
+
+        let mut copy = Client { node: client.node.restored(), next: client.next.clone() };
+        assert_eq!(client.accept(&syn, |_| ()), copy.accept(&syn, |_| ()));
+        assert_eq!(saved(&client.node.shard), saved(&copy.node.shard));
+        assert_eq!(client.counter("late_bound"), bindings);
+    }
+}
+
+#[test]
 fn client_behind_the_proxy_is_limited_and_logged_after_a_restore() {
     let config = config().with(|it| it.sources.max_connections = Some(1));
     let mut client = Client::connect(config, syn_options(7, 1));
