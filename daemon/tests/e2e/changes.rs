@@ -312,7 +312,7 @@ fn single_writer_fails_back_to_a_new_backend_only_after_its_check() {
     let clients = vec![echo_client(&lab, "client", &format!("TCP:{VIP}:1007"))];
     let prepend = |name: &str, address: &str| {
         format!(
-            r#"/^name = "1007"/a [[cluster.pool.backend]]\nname = "{name}"\naddress = "{address}""#
+            r#"/^forward = false/a [[cluster.pool.backend]]\nname = "{name}"\naddress = "{address}""#
         )
     };
     Scenario::new(&lab, &clients).await_progress();
