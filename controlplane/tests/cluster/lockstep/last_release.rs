@@ -106,7 +106,7 @@ fn heartbeat_has_field_4_with_the_value_3() {
     assert!(tagged_fields(&current_heartbeat()).contains(&(4, vec![3])));
 }
 
-/// Returns a manifest that the last release cannot tell from that of [`identity`].
+/// Returns a manifest that the last release cannot distinguish from that of [`identity`].
 fn extended() -> Manifest {
     identity("a", 1).config.extended("resolved.pool[web].forward = true\n")
 }

@@ -51,9 +51,9 @@ pub(crate) struct Handover {
 impl ForwardContext<'_> {
     /// Binds the relays whose backends have responded to an offer in this step, where possible.
     #[inline(never)]
-    pub fn bind_answered<E: Egress>(&mut self, egress: &mut E, budget: &mut u32) {
-        for at in 0..self.table.answered.len() {
-            let leg = self.table.answered[at];
+    pub fn bind_responded<E: Egress>(&mut self, egress: &mut E, budget: &mut u32) {
+        for at in 0..self.table.responded.len() {
+            let leg = self.table.responded[at];
             let has_entry = self.base.slots.tcb(leg).is_some_and(|leg| {
                 self.table.has_room_for(self.base.files, self.base.usage, leg.service)
             });
@@ -62,7 +62,7 @@ impl ForwardContext<'_> {
                 self.relays().dissolve(handover.legs);
             }
         }
-        self.table.answered.clear();
+        self.table.responded.clear();
     }
 
     fn bind(&mut self, handover: &Handover) {

@@ -32,7 +32,7 @@ pub(crate) struct ForwardTable {
     bindings: Slab<Binding>,
     pub queued: QueuedClients,
     /// The legs that have made an offer and have received a segment. It is empty between steps.
-    pub answered: Vec<u32>,
+    pub responded: Vec<u32>,
     /// The connections that the last step with segments has bound. No step reads this, and snapshots omit it.
     pub newly_bound: Vec<NewlyBound>,
 }
@@ -53,7 +53,7 @@ impl ForwardTable {
             flows: FlowTable::with_capacity(2 * capacity, isn::table_secret(&config.isn_key)),
             bindings: Slab::new(capacity as u32),
             queued: QueuedClients::default(),
-            answered: Vec::with_capacity(STEP_SEGMENTS),
+            responded: Vec::with_capacity(STEP_SEGMENTS),
             newly_bound: Vec::with_capacity(STEP_SEGMENTS),
         }
     }

@@ -34,8 +34,8 @@ impl Shard {
         let result = arrivals
             .iter()
             .try_for_each(|arrival| self.receive_packet(arrival, egress, &mut budget));
-        if !self.forwarding.answered.is_empty() {
-            self.forwarding().bind_answered(egress, &mut budget);
+        if !self.forwarding.responded.is_empty() {
+            self.forwarding().bind_responded(egress, &mut budget);
         }
         connections!(self).wake_starved();
         self.send_all(egress, budget);
