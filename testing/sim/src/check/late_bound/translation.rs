@@ -96,9 +96,8 @@ impl Translation {
         let syns = client.syns.first().zip(backend.own_syns.last());
 
         for offer in &client.own_syns {
-            for (answer, (syn, own_syn)) in backend.syns.iter().filter_map(|it| Some((it, syns?))) {
-                let mut sides =
-                    [Side::new(client, syn, offer), Side::new(backend, answer, own_syn)];
+            for (reply, (syn, own_syn)) in backend.syns.iter().filter_map(|it| Some((it, syns?))) {
+                let mut sides = [Side::new(client, syn, offer), Side::new(backend, reply, own_syn)];
                 let first = sides[CLIENT].first_sent.wrapping_add(consumed as u32);
                 sides[CLIENT].first_sent = first;
                 sides[BACKEND].first_received = own_syn.seq.wrapping_add(1 + header.len() as u32);
@@ -110,7 +109,7 @@ impl Translation {
                     _ if client.has_sack_behind_gap() => {
                         Err("a SACK block has covered bytes that are dropped")
                     }
-                    _ => check_options([syn, offer], [own_syn, answer]),
+                    _ => check_options([syn, offer], [own_syn, reply]),
                 };
                 let header = header.to_vec();
                 match checked {
