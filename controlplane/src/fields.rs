@@ -78,7 +78,7 @@ pub struct Announcement {
     pub client_trust_us: u64,
     /// The record is on the sender's disk, and is not marked there as the only current copy.
     pub is_stored: bool,
-    /// The sender is the primary, and its record is current.
+    /// The sender is the primary, and its record is current and not marked on its disk as the only current copy.
     pub is_author: bool,
 }
 

@@ -57,6 +57,8 @@ pub(crate) struct Keeper {
     copies: [Option<(u64, Record)>; MAX_PEERS],
     is_current: bool,
     is_author: bool,
+    /// The disk may still have [`Stored::is_sole`], so no peer may continue the record.
+    has_sole_mark: bool,
     /// The record is current only by an operator's choice, which says nothing about the client CAs.
     is_chosen: bool,
     /// A primary that keeps no record has served, and this node has not inherited its shards.
@@ -133,7 +135,7 @@ fn digest_of(writers: &Writers) -> u64 {
 
 impl Keeper {
     pub fn new(stored: Stored, unix_offset_us: u64) -> Keeper {
-        Keeper { stored, unix_offset_us, ..Keeper::default() }
+        Keeper { has_sole_mark: stored.is_sole, stored, unix_offset_us, ..Keeper::default() }
     }
 
     /// Queues an observation for the next step.
@@ -294,7 +296,7 @@ impl Keeper {
         let primary = situation.primary();
         let keeps_none = primary.is_some_and(|peer| announced(peer).is_none());
         let has_copy = primary.is_some_and(|peer| {
-            announced(peer).is_some_and(|it| it.is_author && it.is_stored)
+            announced(peer).is_some_and(|it| it.is_author)
                 && self
                     .record_of(situation, peer)
                     .is_some_and(|it| it.stamp == self.stored.record.stamp)
@@ -405,10 +407,12 @@ impl Keeper {
             self.has_new_orders = true;
         }
 
+        self.has_sole_mark =
+            self.stored.is_sole || self.has_sole_mark && !self.disk.is_done(now_us);
         Claims {
             stamp: (is_stored && needs_stamp).then_some((record.stamp, self.writers_digest)),
             is_stored: self.disk.is_done(now_us) && !self.stored.is_sole,
-            is_author: self.is_author,
+            is_author: self.is_author && !self.has_sole_mark,
         }
     }
 
