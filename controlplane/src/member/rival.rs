@@ -28,8 +28,11 @@ impl Rival {
     /// `confirmed_us` is the last time at which no other node can have been the primary.
     pub fn update(&mut self, context: &Context<'_>, confirmed_us: u64) {
         let is_backed = context.is_binding() && context.quorum.has_majority && self.seen.is_none();
+        // A peer that reports itself as deaf does not serve this group, but it may announce a shared VIP for another.
+        let recent_us = context.now_us.saturating_sub(context.config.detection_ceiling_us);
         let applies = matches!(context.phase, Phase::Primary(_))
             && context.may_be_missed()
+            && !context.peers.has_ignored_since(recent_us)
             && !context.has_fence
             && !is_backed;
 

@@ -161,6 +161,11 @@ impl Peers {
         self.alone_since_us().max(self.last_ignored_us)
     }
 
+    /// Returns whether a deaf peer's heartbeat has arrived after `since_us`.
+    pub fn has_ignored_since(&self, since_us: u64) -> bool {
+        self.last_ignored_us > since_us
+    }
+
     /// Restarts the period reported by [`Self::alone_since_us`].
     pub fn restart_lone_start_timer(&mut self, now_us: u64) {
         self.last_seen_us = now_us;
