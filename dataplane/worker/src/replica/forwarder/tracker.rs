@@ -36,7 +36,7 @@ use engine::addr::Flow;
 use engine::shard::{ForwardChange, Forwarded, ForwardedRef, Origin, Shard};
 use engine::time::Instant;
 use engine::wire::offsets::Offsets;
-use replication::Lsn;
+use replication::{GateQueue, Lsn};
 
 use super::super::encoding::MAX_CHANGES;
 use crate::flow_cache::Partition;
@@ -67,8 +67,8 @@ pub(crate) struct Tracker {
     /// IDs of closed connections, oldest first.
     lingering: VecDeque<u32>,
     copies: SynCopies,
-    /// The late-bound connections whose step the backups may lack.
-    unconfirmed: Vec<binding::Unconfirmed>,
+    /// The late-bound connections whose step the backups may lack, in the order of the log.
+    unconfirmed: [VecDeque<binding::Unconfirmed>; GateQueue::ALL.len()],
     proofs: proof::ProofCounts,
     offload: Option<Offload>,
     /// Whether most packets of open connections arrive only as [samples](super::mirror).
@@ -164,7 +164,9 @@ impl Tracker {
         let (_, capacity) = shard.forwarded().entries();
         self.tracks.reserve(capacity.saturating_sub(self.tracks.len()));
         self.lingering.reserve(capacity.saturating_sub(self.lingering.len()));
-        self.unconfirmed.reserve(capacity.saturating_sub(self.unconfirmed.len()));
+        for entries in &mut self.unconfirmed {
+            entries.reserve(capacity.saturating_sub(entries.len()));
+        }
         if capacity > 0 {
             self.copies.reserve();
         }

@@ -15,7 +15,6 @@ use super::track::{BACKEND, Observed, Track};
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Unconfirmed {
     lsn: Lsn,
-    queue: GateQueue,
     id: u32,
     /// Distinguishes the connection from a later one with the same ID.
     first_byte: SeqNumber,
@@ -41,12 +40,13 @@ impl Tracker {
         let queue =
             if connection.commits_by_majority() { GateQueue::Majority } else { GateQueue::All };
         let first_byte = connection.first_byte();
-        self.unconfirmed.push(Unconfirmed { lsn, queue, id: connection.id(), first_byte });
+        let entry = Unconfirmed { lsn, id: connection.id(), first_byte };
+        self.unconfirmed[queue.index()].push_back(entry);
     }
 
     #[inline]
     pub fn awaits_confirmation(&self) -> bool {
-        !self.unconfirmed.is_empty()
+        self.unconfirmed.iter().any(|entries| !entries.is_empty())
     }
 
     /// Opens the connections whose step `is_confirmed`, and passes each to `opened`.
@@ -57,8 +57,7 @@ impl Tracker {
         is_confirmed: impl Fn(GateQueue, Lsn) -> bool,
         mut opened: impl FnMut(&ForwardedRef<'_>),
     ) {
-        let mut unconfirmed = std::mem::take(&mut self.unconfirmed);
-        for entry in unconfirmed.extract_if(.., |entry| is_confirmed(entry.queue, entry.lsn)) {
+        while let Some(entry) = self.take_confirmed(&is_confirmed) {
             let connection = shard.forwarded().connection(entry.id).filter(|connection| {
                 connection.first_byte() == entry.first_byte
                     && self.tracks[entry.id as usize].state() == State::Binding
@@ -72,7 +71,15 @@ impl Tracker {
             }
             opened(&connection);
         }
-        self.unconfirmed = unconfirmed;
+    }
+
+    fn take_confirmed(
+        &mut self,
+        is_confirmed: impl Fn(GateQueue, Lsn) -> bool,
+    ) -> Option<Unconfirmed> {
+        GateQueue::ALL.into_iter().find_map(|queue| {
+            self.unconfirmed[queue.index()].pop_front_if(|entry| is_confirmed(queue, entry.lsn))
+        })
     }
 
     /// Returns what to do with a segment of a late-bound connection, unless the general rules apply.
