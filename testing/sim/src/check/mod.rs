@@ -178,6 +178,7 @@ impl Checker {
             return;
         }
         let Ok(Some(segment)) = Segment::parse(&frame.bytes) else { return };
+        self.relayed.note_end(&segment);
         let is_syn = segment.has(flags::SYN) && !segment.has(flags::ACK);
         // A node may respond to a retransmitted SYN itself, even though it forwarded the original.
         let is_forwarded =
@@ -226,6 +227,13 @@ impl Checker {
         if frame.len() > usize::from(mtu) + 14 {
             return Err(format!("frame of {} bytes exceeds the MTU of {mtu}", frame.len()));
         }
+        // The checker of forwarded connections claims some of a relay's RSTs.
+        if Header::read(frame).is_some_and(|header| header.has(flags::FIN | flags::RST))
+            && let Ok(Some(segment)) = Segment::parse(frame)
+        {
+            self.relayed.note_end(&segment);
+        }
+
         let confirmed = directive.role == Role::Primary(GateMode::Confirmed);
         match self.check_late_bound(frame, paired)? {
             Sent::Unbound => {}

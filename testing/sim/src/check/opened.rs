@@ -19,6 +19,8 @@ pub struct ActiveOpens {
     connections: BTreeMap<Key, Connection>,
     /// The first acknowledgment number of each connection that accepted a SYN-ACK from before its latest SYN.
     early_acks: BTreeMap<Key, u32>,
+    /// Whether the initiator and the peer have ended the connection. Its port is free once both have.
+    ends: BTreeMap<Key, [bool; 2]>,
 }
 
 impl ActiveOpens {
@@ -30,6 +32,17 @@ impl ActiveOpens {
     pub fn hand_over(&mut self, key: &Key) {
         self.syns.remove(key);
         self.connections.remove(key);
+    }
+
+    /// Records a FIN or RST in either direction.
+    pub fn note_end(&mut self, segment: &Segment) {
+        let keys = [(segment.source, segment.destination), (segment.destination, segment.source)];
+        for (side, key) in keys.iter().enumerate() {
+            if let Some(ends) = self.ends.get_mut(key) {
+                ends[side] |= segment.has(flags::FIN);
+                *ends = ends.map(|has_ended| has_ended || segment.has(flags::RST));
+            }
+        }
     }
 
     /// Records a segment that reaches the initiator, or a node that could take over from it.
@@ -84,7 +97,11 @@ impl ActiveOpens {
             self.connections.remove(&key);
             self.early_acks.remove(&key);
             let before = self.syns.insert(key, segment.clone());
+            let has_ended = self.ends.insert(key, [false; 2]) == Some([true; 2]);
             return match before {
+                Some(before) if before.seq != segment.seq && has_ended => {
+                    Ok(Advance { acknowledged: false, sent: true })
+                }
                 Some(before) if before.seq != segment.seq => {
                     Err("two connections opened from the same port".to_owned())
                 }

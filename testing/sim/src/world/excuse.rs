@@ -174,7 +174,7 @@ impl World {
     pub(super) fn seems_dead(&self, node: usize, observer: usize) -> bool {
         self.is_silenced(node, observer, self.now_ns)
             || self.is_silenced(observer, node, self.now_ns)
-                && self.record.is_lan_impaired(node, self.now_ns)
+                && self.record.was_lan_impaired_before(node, self.now_ns)
     }
 
     pub(super) fn is_silenced(&self, from: usize, to: usize, at_ns: u64) -> bool {

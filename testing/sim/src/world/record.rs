@@ -165,6 +165,11 @@ impl FaultRecord {
         self.is_impaired(Station::Lan(node), Station::Lan(node), &(at_ns..at_ns))
     }
 
+    /// Returns whether a node's LAN port was impaired so shortly before `at_ns` that its peer may still react to that.
+    pub fn was_lan_impaired_before(&self, node: usize, at_ns: u64) -> bool {
+        self.is_impaired(Station::Lan(node), Station::Lan(node), &before(at_ns))
+    }
+
     /// Returns whether a fault on a node's LAN port had lasted for `min_ns` by `at_ns`.
     pub fn had_lan_outage(&self, node: usize, min_ns: u64, at_ns: u64) -> bool {
         self.entries.iter().any(|(impact, time)| {
