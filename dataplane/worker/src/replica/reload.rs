@@ -77,7 +77,6 @@ impl Reload {
     pub(super) fn sync<N: Nic>(
         &mut self,
         stepper: &mut Stepper<N>,
-        held_pools: &[u16],
         now: Now,
         io: &mut Io<N>,
     ) -> bool {
@@ -113,8 +112,7 @@ impl Reload {
             stepper.shards.slots[index].leave_backups(&on_backups, settings);
 
             stepper.shards.charge_reload(index);
-            // Packets must not arrive while the indices of held pools are valid in only some shards.
-            if stepper.shards.budget.is_spent() && held_pools.is_empty() {
+            if stepper.shards.budget.is_spent() {
                 self.has_yielded = true;
                 return false;
             }

@@ -2,17 +2,27 @@
 
 use std::sync::{Arc, Mutex};
 
+use contract::decisions::Orders;
 use contract::{Directive, LinkSecrets, Path, PeerIndex, Report};
 use controlplane::Node;
 use worker::ControlPlane;
 
 /// A control plane that returns whichever directive the test has set.
 #[derive(Clone, Debug)]
-pub struct Manual(Arc<Mutex<(Directive, Report, LinkSecrets)>>);
+pub struct Manual(Arc<Mutex<State>>);
+
+#[derive(Debug)]
+struct State {
+    directive: Directive,
+    report: Report,
+    secrets: LinkSecrets,
+    orders: Option<Arc<Orders>>,
+}
 
 impl Manual {
     pub fn new(directive: Directive) -> Manual {
-        Manual(Arc::new(Mutex::new((directive, Report::default(), LinkSecrets::default()))))
+        let (report, secrets) = Default::default();
+        Manual(Arc::new(Mutex::new(State { directive, report, secrets, orders: None })))
     }
 
     pub fn plane(&self) -> AnyControl {
@@ -20,20 +30,24 @@ impl Manual {
     }
 
     pub fn set(&self, directive: Directive) {
-        self.0.lock().unwrap().0 = directive;
+        self.0.lock().unwrap().directive = directive;
     }
 
     pub fn set_secrets(&self, secrets: LinkSecrets) {
-        self.0.lock().unwrap().2 = secrets;
+        self.0.lock().unwrap().secrets = secrets;
+    }
+
+    pub fn set_orders(&self, orders: Orders) {
+        self.0.lock().unwrap().orders = Some(Arc::new(orders));
     }
 
     pub fn directive(&self) -> Directive {
-        self.0.lock().unwrap().0
+        self.0.lock().unwrap().directive
     }
 
     /// Returns the node's latest report.
     pub fn report(&self) -> Report {
-        self.0.lock().unwrap().1
+        self.0.lock().unwrap().report
     }
 }
 
@@ -67,11 +81,16 @@ impl ControlPlane for AnyControl {
             }
             AnyControl::Manual(manual, secrets) => {
                 let mut manual = manual.0.lock().unwrap();
-                manual.1 = *report;
-                secrets.clone_from(&manual.2);
-                manual.0
+                manual.report = *report;
+                secrets.clone_from(&manual.secrets);
+                manual.directive
             }
         }
+    }
+
+    fn take_orders(&mut self, _group: usize) -> Option<Arc<Orders>> {
+        let AnyControl::Manual(manual, _) = self else { return None };
+        manual.0.lock().unwrap().orders.take()
     }
 
     fn link_secrets(&self, _group: usize) -> &LinkSecrets {

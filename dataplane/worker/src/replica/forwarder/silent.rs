@@ -101,8 +101,12 @@ impl<N: Nic> Replica<N> {
 
     fn is_stopped(&self, shard: &Shard, pool: u16) -> bool {
         let has_writer = |config: &PoolSettings| config.has_single_writer() || config.is_stateful();
-        self.decisions.held().contains(&pool)
-            || self.directive.stops_writers
+        let held = self.decisions.held();
+
+        // During a reload, the indices of the held pools are valid in only some shards.
+        let stops_writers = self.directive.stops_writers || self.reload.is_due && !held.is_empty();
+        held.contains(&pool)
+            || stops_writers
                 && shard.pools().settings().get(usize::from(pool)).is_some_and(has_writer)
     }
 }

@@ -44,7 +44,7 @@ impl<N: Nic> Replica<N> {
         let now = self.stepper.now(now_us);
         self.stepper.shards.budget.renew();
         if self.reload.is_due {
-            if !self.reload.sync(&mut self.stepper, self.decisions.held(), now, io) {
+            if !self.reload.sync(&mut self.stepper, now, io) {
                 return self.block(io);
             }
             self.decisions.note_change();

@@ -1,9 +1,13 @@
 //! A primary that has lost its backup, and cannot confirm its role, only forwards established connections.
 
+use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
+use contract::decisions::Orders;
 use contract::{Directive, Epoch};
-use engine::settings::{Balance, Keepalive, PoolMode};
+use engine::addr::Endpoint;
+use engine::settings::{Balance, Keepalive, PoolMode, PoolSettings, ServiceKind};
+use engine::wire::tcp::Flags;
 
 use super::cases::ping_pong;
 use super::outdated::{Usurper, connected, forwarding_configs};
@@ -11,8 +15,9 @@ use super::rig::{BACKEND, Rig, config};
 use crate::OPEN;
 use crate::cluster::{directive, manual, update_directive};
 use crate::forwarding::usage;
-use crate::packets::{TEST_HOST, TEST_HOST_MAC, arp_request_from, syn_from};
-use crate::world::VIP;
+use crate::packets::{TEST_HOST, TEST_HOST_MAC, arp_request_from, client_flow, packet, syn_from};
+use crate::reload::{NEW, register_settings};
+use crate::world::{VIP, enlarged, offer};
 
 const ALONE: Directive = Directive { epoch: Epoch(2), ..directive(OPEN) };
 
@@ -114,6 +119,34 @@ fn only_pools_with_a_writer_stop_and_they_resume_afterward() {
             assert!(rig.run_until(3_000, |rig| rig.backend.received.len() == received + 5));
         }
     }
+}
+
+#[test]
+fn held_pool_stays_stopped_while_large_shards_switch_one_by_one() {
+    let mut config = config(PoolMode::Forward, &[BACKEND]);
+    config.pools[0].balance = Balance::SingleWriter { failback: false };
+    let mut rig = connected(1, [1, 1], &config);
+    manual(&rig.world, 0).set(ALONE);
+    manual(&rig.world, 0).set_orders(Orders::default());
+    rig.run_ms(3);
+    let forwarded = rig.world.counters(0).forwarded;
+
+    // The new pool shifts the index of the held one.
+    config.pools.insert(0, PoolSettings::new("first", &[Endpoint::new(BACKEND, 81)]));
+    config.services[0].kind = ServiceKind::Relay { pool: 1 };
+    register_settings(&mut rig.world, 0, enlarged(config));
+    manual(&rig.world, 0).set(Directive { settings: offer(NEW).number(), ..ALONE });
+
+    let write = packet(client_flow(4000, 7), Flags::ACK, rig.client.numbers(), b"write");
+    let mut switched = BTreeSet::new();
+    for _ in 0..100 {
+        rig.world.inject_packet(0, &write);
+        rig.world.run_for(1);
+        let shards = rig.world.nodes[0].workers[0].groups()[0].shards();
+        switched.insert(shards.filter(|shard| shard.pools().settings().len() == 2).count());
+    }
+    assert!(switched.is_superset(&BTreeSet::from([1, 2, 3, 4])), "{switched:?}");
+    assert_eq!(rig.world.counters(0).forwarded, forwarded);
 }
 
 #[test]
