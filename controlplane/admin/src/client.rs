@@ -19,13 +19,12 @@ use controlplane::identity::NodeName;
 use controlplane::role_command::{Accepted, RoleCommand};
 
 use super::capture::CaptureRequest;
+use super::conns::ConnPage;
 use super::error::{ApiError, ErrorCode};
 use super::latency::LatencyReport;
 use super::restart;
 use super::sticky::{StickyCleared, StickyFilter, StickyPage};
-use super::types::{
-    BackendCommand, ConnPage, EventRecord, KeyNames, ReloadPreview, ReloadReport, Status,
-};
+use super::types::{BackendCommand, EventRecord, KeyNames, ReloadPreview, ReloadReport, Status};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for a reload, during which the node reads all of its files.

@@ -22,7 +22,7 @@ use std::str::FromStr;
 
 use thiserror::Error;
 
-use super::types::{ConnRow, TcpState};
+use super::conns::{ConnRow, TcpState};
 
 /// Maximum length of an expression, in bytes.
 pub const MAX_BYTES: usize = 4096;

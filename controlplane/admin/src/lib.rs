@@ -7,6 +7,7 @@
 
 pub mod capture;
 pub mod client;
+mod conns;
 mod error;
 pub mod filter;
 pub mod latency;
@@ -18,6 +19,9 @@ pub mod types;
 
 pub use capture::{CaptureRequest, CaptureStream};
 pub use client::{AdminClient, AdminError};
+pub use conns::{
+    BackendLeg, ConnMode, ConnPage, ConnRow, ConnStandby, ConnStats, ConnTls, Coverage, TcpState,
+};
 pub use error::{ApiError, ErrorCode};
 pub use filter::{Filter, FilterError};
 pub use latency::{Bucket, Distribution, Distributions, LatencyReport, WorkerLatency};
@@ -25,11 +29,10 @@ pub use server::{AdminSource, RequestError, Unavailable, router, serve};
 pub use socket::{AdminSocket, BindError};
 pub use sticky::{StickyCleared, StickyFilter, StickyPage, StickyRow};
 pub use types::{
-    BackendCommand, BackendHealth, BackendLeg, BackendStatus, BondMemberStatus, CertificateStatus,
-    ClientTrustStatus, ConnMode, ConnPage, ConnRow, ConnStandby, ConnStats, ConnTls,
-    ConnectionCounts, Counters, Coverage, EtcdStatus, EventRecord, FastPathStatus, GroupStatus,
-    KeyChange, KeyNames, LinkStatus, MemoryStatus, NetworkStatus, OverloadStatus, PoolStatus,
-    PortStatus, RegisterStatus, ReloadMismatch, ReloadPreview, ReloadReport, ServiceStatus,
-    StandbyStatus, StateTransferStatus, Status, TcpState, TlsStatus, UnansweredClient,
+    BackendCommand, BackendHealth, BackendStatus, BondMemberStatus, CertificateStatus,
+    ClientTrustStatus, ConnectionCounts, Counters, EtcdStatus, EventRecord, FastPathStatus,
+    GroupStatus, KeyChange, KeyNames, LinkStatus, MemoryStatus, NetworkStatus, OverloadStatus,
+    PoolStatus, PortStatus, RegisterStatus, ReloadMismatch, ReloadPreview, ReloadReport,
+    ServiceStatus, StandbyStatus, StateTransferStatus, Status, TlsStatus, UnansweredClient,
     UnreachedGroup, VipStatus, VoterStatus, VotingStatus, WorkerStatus,
 };

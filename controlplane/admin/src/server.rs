@@ -21,14 +21,13 @@ use controlplane::identity::NodeName;
 use controlplane::role_command::{Accepted, RoleCommand, RoleCommandError};
 
 use super::capture::{CaptureRequest, CaptureStream};
+use super::conns::ConnPage;
 use super::error::ApiError;
 use super::filter::Filter;
 use super::latency::LatencyReport;
 use super::socket::{AdminSocket, Listener};
 use super::sticky::{StickyCleared, StickyFilter, StickyPage};
-use super::types::{
-    BackendCommand, ConnPage, EventRecord, KeyNames, ReloadPreview, ReloadReport, Status,
-};
+use super::types::{BackendCommand, EventRecord, KeyNames, ReloadPreview, ReloadReport, Status};
 
 /// Default number of rows or events in a response.
 const DEFAULT_LIMIT: usize = 1_000;
