@@ -64,16 +64,7 @@ stream {
 }
 CONF
     cat >"$WORK/haproxy-names.cfg" <<CONF
-global
-    nbthread 1
-    maxconn 4000
-    tune.pipesize 524288
-defaults
-    mode tcp
-    option splice-auto
-    timeout connect 5s
-    timeout client 1h
-    timeout server 1h
+$HAPROXY_TUNING
 frontend names
     bind $HAPROXY_ADDRESS:$TLS_ECDSA
     tcp-request inspect-delay 5s

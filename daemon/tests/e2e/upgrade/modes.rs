@@ -15,6 +15,14 @@ const BACKEND: &str = "10.77.0.20:9000";
 const KEYLESS: u16 = 8080;
 const RELAYING: u16 = 8081;
 
+fn start_last_release(settings: &[(&str, &str)]) -> (Lab, Backend) {
+    let lab = Lab::up_with(&["--host", "--backend"]);
+    let backend = Backend::echo(&lab, "backend", 9000);
+    lab.start_with(&[settings, &[("LAB_HOLDFAST", &build("last-release"))]].concat());
+    lab.settle();
+    (lab, backend)
+}
+
 /// Opens a connection to the echo backend.
 fn open(lab: &Lab, port: u16) -> Relayed {
     let connection = Relayed::open(lab, port, &[]);
@@ -47,10 +55,7 @@ fn keyless_pool_forwards_after_an_upgrade_and_connections_keep_their_mode() {
     let tables =
         with_mode(KEYLESS, "all", &[BACKEND], "# mode") + &relay(RELAYING, "all", &[BACKEND]);
     let settings = [SLOW_DETECTION, ("LAB_EXTRA", &tables)];
-    let lab = Lab::up_with(&["--host", "--backend"]);
-    let _backend = Backend::echo(&lab, "backend", 9000);
-    lab.start_with(&[&settings[..], &[("LAB_HOLDFAST", &build("last-release"))]].concat());
-    lab.settle();
+    let (lab, _backend) = start_last_release(&settings);
 
     let mut connections = vec![open(&lab, KEYLESS)];
     assert_approved(&check(&lab, "a", &[]));
@@ -78,10 +83,7 @@ fn keyless_pool_forwards_after_an_upgrade_and_connections_keep_their_mode() {
 fn upgraded_node_with_another_file_follows_the_old_primary() {
     let tables = with_mode(KEYLESS, "all", &[BACKEND], "");
     let settings = [SLOW_DETECTION, ("LAB_EXTRA", &tables)];
-    let lab = Lab::up_with(&["--host", "--backend"]);
-    let _backend = Backend::echo(&lab, "backend", 9000);
-    lab.start_with(&[&settings[..], &[("LAB_HOLDFAST", &build("last-release"))]].concat());
-    lab.settle();
+    let (lab, _backend) = start_last_release(&settings);
     let mut connections = vec![open(&lab, KEYLESS)];
 
     let edited = tables.clone() + &relay(RELAYING, "all", &[BACKEND]);
