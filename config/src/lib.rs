@@ -343,9 +343,10 @@ pub fn parse(
         node::host::lift_send_limit(&mut profiles.lan);
     }
     let config = validate::validate(&file, host, base, profiles).map_err(invalid)?;
-    let about_pools = pools::standby::warnings(&config.cluster.pools)
-        .chain(pools::warnings(&config.cluster.pools));
-    warnings.extend(about_pools.map(|warning| format!("{}: {warning}", path.display())));
+    let found = pools::standby::warnings(&config.cluster.pools)
+        .chain(pools::warnings(&config.cluster.pools))
+        .chain(counts::reload_warning(&config.cluster));
+    warnings.extend(found.map(|warning| format!("{}: {warning}", path.display())));
     let nonfatal = config.nonfatal.into_iter().map(|problem| problem.located(&lines)).collect();
     Ok(NodeConfig { nonfatal, source: Source::new(path, text), ..config })
 }

@@ -41,6 +41,19 @@ fn pool_without_usable_backends_causes_only_a_warning() {
     }
 }
 
+#[test]
+fn size_that_needs_a_longer_detection_timeout_causes_a_warning() {
+    let mut cluster = with_relay("", &backend_table("pg1", "10.0.5.11:5432", "")).unwrap().cluster;
+    cluster.services.clear();
+    cluster.pools = vec![cluster.pools[0].clone(); 3_000];
+
+    cluster.detection_timeout_ms = 23;
+    let warning = crate::counts::reload_warning(&cluster).unwrap();
+    assert_contains(&warning, &["6000 services", "detection_timeout_ms to at least 24"]);
+    cluster.detection_timeout_ms = 24;
+    assert_eq!(crate::counts::reload_warning(&cluster), None);
+}
+
 /// Parses a configuration with a relay and its pool. `service` and `backends` are appended to their tables.
 pub fn with_relay(service: &str, backends: &str) -> Result<NodeConfig, ConfigError> {
     with_tables(&format!(

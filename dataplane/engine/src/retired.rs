@@ -163,8 +163,8 @@ impl Files {
     /// Returns the shard's configuration without the retired services and their pools.
     pub fn without_retired(&self, config: &Settings) -> Settings {
         let mut config = config.clone();
-        config.0.services.truncate(self.first.into());
-        config.0.pools.truncate(self.first_pool.into());
+        config.values.services.truncate(self.first.into());
+        config.values.pools.truncate(self.first_pool.into());
         config
     }
 

@@ -126,14 +126,21 @@ fn served_checks(cluster: &Cluster, traffic: &TrafficSample) -> Outcomes {
 
 /// Returns the backends to probe. One with a host name is covered only by its health check.
 fn backends(cluster: &Cluster, selects: fn(&PoolSettings) -> bool) -> Vec<SocketAddr> {
+    let mut service_ports = vec![None; cluster.pools.len()];
+    for service in &cluster.services {
+        if let ServiceKind::Relay { pool } = service.kind {
+            service_ports[usize::from(pool)].get_or_insert(service.port);
+        }
+    }
+
     let mut backends = Vec::new();
-    for (index, pool) in (0..).zip(&cluster.pools).filter(|(_, pool)| selects(pool)) {
-        let mut services = cluster.services.iter();
-        let service = services.find(|service| service.kind == ServiceKind::Relay { pool: index });
+    for (pool, service_port) in
+        cluster.pools.iter().zip(service_ports).filter(|(pool, _)| selects(pool))
+    {
         let endpoints = pool.backends.iter().map(|backend| backend.endpoint);
         for endpoint in endpoints.filter(|endpoint| endpoint.addr.is_host()) {
             let port = Some(endpoint.port).filter(|port| *port != 0);
-            let port = port.or(service.map(|service| service.port));
+            let port = port.or(service_port);
             backends.extend(port.map(|port| socket_address(Endpoint { port, ..endpoint })));
         }
     }

@@ -106,7 +106,7 @@ impl Planner<'_> {
             service.kind = ServiceKind::Relay { pool: self.keep_pool(pool) };
         }
         (service.limits, service.backlog) = (old.limits.clone(), old.backlog);
-        Arc::make_mut(&mut self.plan.config).0.services.push(service);
+        Arc::make_mut(&mut self.plan.config).values.services.push(service);
         let pools = (old_files.rules_of(number) == Some(number)).then_some(pools);
         let connections = needs.connections;
         self.plan.files.retired.push(Retired { connections, digest, content, successor, pools });
@@ -132,7 +132,7 @@ impl Planner<'_> {
         let index = *self.pool_indices.entry(&pool.name).or_insert_with(|| {
             // A removed pool gets no new clients, so it forgets the old ones.
             let retired = PoolSettings { sticky_us: 0, ..pool.clone() };
-            Arc::make_mut(&mut plan.config).0.pools.push(retired);
+            Arc::make_mut(&mut plan.config).values.pools.push(retired);
             plan.config.pools.len() - 1
         });
         u16::try_from(index).unwrap_or(u16::MAX)

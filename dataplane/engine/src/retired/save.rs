@@ -29,7 +29,7 @@ impl Files {
     /// Reads the retired services and pools and appends them to `config`.
     pub fn restore(
         &mut self,
-        Settings { 0: config, .. }: &mut Settings,
+        Settings { values: config, .. }: &mut Settings,
         input: &mut Reader<'_>,
     ) -> Result<(), SnapshotError> {
         for _ in 0..input.u16("number of retired services")? {
@@ -105,7 +105,7 @@ impl Files {
 
     pub fn restore_kept(
         &mut self,
-        Settings { 0: config, .. }: &mut Settings,
+        Settings { values: config, .. }: &mut Settings,
         input: &mut Reader<'_>,
     ) -> Result<(), SnapshotError> {
         let removed: Vec<Extension> = restore_settings(input, "options of retired pools")?;

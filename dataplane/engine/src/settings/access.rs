@@ -66,7 +66,7 @@ impl Settings {
 
     #[inline]
     fn access(&self, service: usize) -> Option<&AccessIndex> {
-        self.1.get(service)
+        self.access.get(service)
     }
 }
 

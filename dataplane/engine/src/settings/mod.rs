@@ -45,14 +45,27 @@ use bounds::{Bounds, between};
 
 /// Everything needed to build a shard, except for its content. The values have been validated, and can only be read.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Settings(pub(crate) SettingsBuilder, Arc<[AccessIndex]>);
+pub struct Settings {
+    pub(crate) values: SettingsBuilder,
+    access: Arc<[AccessIndex]>,
+    /// The indices of the pools that [need a record](PoolSettings::needs_record), so that frequent scans can skip the
+    /// others.
+    recorded_pools: Vec<usize>,
+}
 
 impl Settings {
-    /// Indexes the values without validating them. Afterward, the clients of these services must not change.
+    /// Indexes the values without validating them. Afterward, the clients of these services and the
+    /// kinds of these pools must not change. Pools that are added later are not indexed.
     pub(crate) fn new(values: SettingsBuilder) -> Settings {
         let access =
             values.services.iter().map(|service| AccessIndex::new(&service.clients)).collect();
-        Settings(values, access)
+        let recorded_pools =
+            (0..values.pools.len()).filter(|pool| values.pools[*pool].needs_record()).collect();
+        Settings { values, access, recorded_pools }
+    }
+
+    pub(crate) fn recorded_pools(&self) -> impl Iterator<Item = usize> {
+        self.recorded_pools.iter().copied()
     }
 
     /// Returns the defaults, which have no services.
@@ -63,15 +76,21 @@ impl Settings {
 
     #[must_use]
     pub fn to_builder(&self) -> SettingsBuilder {
-        self.0.clone()
+        self.values.clone()
     }
 
-    /// Returns the number of services, routes, pools and backends.
+    /// See [`count_entries`].
     #[must_use]
     pub fn entries(&self) -> usize {
-        let services = self.services.iter().map(|service| 1 + service.clients.routes.len());
-        services.chain(self.pools.iter().map(|pool| 1 + pool.backends.len())).sum()
+        count_entries(&self.services, &self.pools)
     }
+}
+
+/// Returns the number of services, routes, pools and backends.
+#[must_use]
+pub fn count_entries(services: &[ServiceSettings], pools: &[PoolSettings]) -> usize {
+    let services = services.iter().map(|service| 1 + service.clients.routes.len());
+    services.chain(pools.iter().map(|pool| 1 + pool.backends.len())).sum()
 }
 
 impl Deref for Settings {
@@ -79,7 +98,7 @@ impl Deref for Settings {
 
     #[inline(always)]
     fn deref(&self) -> &SettingsBuilder {
-        &self.0
+        &self.values
     }
 }
 

@@ -82,7 +82,7 @@ impl Shard {
     }
 
     pub(super) fn save_definitions(&self, out: &mut Vec<u8>) {
-        let config = self.files.without_retired(&self.config).0;
+        let config = self.files.without_retired(&self.config).values;
         let pools = config.pools.iter().map(StoredPool::from).collect();
         let definitions: Definitions = (config.services, pools, config.sources);
         let header = &mut Writer::new(out);
@@ -106,7 +106,7 @@ impl Shard {
         self.awaits_settings = true;
         if !own.uses_majority() {
             // The receiver keeps no log tails. Waiting for all backups is the stronger rule.
-            for service in &mut Arc::make_mut(&mut self.config).0.services {
+            for service in &mut Arc::make_mut(&mut self.config).values.services {
                 if service.commit == CommitRule::Majority {
                     service.commit = CommitRule::All;
                 }

@@ -43,7 +43,7 @@ impl Settings {
             forbids_tls: false,
             vips: config.vips.clone(),
             tcp: config.tcp.clone(),
-            ..config.0
+            ..config.values
         };
         if fixed_settings(self) != fixed_settings(new) {
             return Err(ReloadError::Fixed);
@@ -70,7 +70,7 @@ impl Shard {
 
         // The rest of the reload matches pools by name.
         for (index, name) in renamed_pools(&self.config, &self.files, config) {
-            Arc::make_mut(&mut self.config).0.pools[index].name = name.into();
+            Arc::make_mut(&mut self.config).values.pools[index].name = name.into();
             self.reelect_if_merged(index, &used);
         }
         let retired_pools = self.retired_pool_names();

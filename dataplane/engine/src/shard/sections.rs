@@ -207,7 +207,7 @@ fn restore_fixed_buffers(
     input: &mut Reader<'_>,
 ) -> Result<(), SnapshotError> {
     let what = "service with fixed buffers";
-    let services = &mut config.0.services;
+    let services = &mut config.values.services;
     while input.remaining() > 0 {
         let index = input.u16(what)?;
         let Some(service) = services.get_mut(usize::from(index)) else {

@@ -93,17 +93,17 @@ mod tests {
     #[test]
     fn limit_varies_by_second_and_by_key() {
         let mut config = Settings::new(Settings::builder().with(|it| it.isn_key = [1; 16]));
-        config.0.tcp.challenge_acks_per_second = 1000;
+        config.values.tcp.challenge_acks_per_second = 1000;
         let sent: Vec<u32> = (0..50).map(|second| acks_sent_in_second(second, &config)).collect();
         assert!(sent.iter().all(|sent| (500..1500).contains(sent)), "{sent:?}");
         let mut distinct = sent.clone();
         distinct.sort_unstable();
         distinct.dedup();
         assert!(distinct.len() > 40, "{sent:?}");
-        config.0.isn_key = [2; 16];
+        config.values.isn_key = [2; 16];
         let other: Vec<u32> = (0..50).map(|second| acks_sent_in_second(second, &config)).collect();
         assert_ne!(sent, other);
-        config.0.tcp.challenge_acks_per_second = 5;
+        config.values.tcp.challenge_acks_per_second = 5;
         assert!((0..50).all(|second| acks_sent_in_second(second, &config) == 5));
     }
 }

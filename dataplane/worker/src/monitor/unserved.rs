@@ -19,12 +19,19 @@ const CHANNEL_CAPACITY: usize = 256;
 /// Leaves room for other events in their channel.
 const MAX_EVENTS_PER_POLL: usize = 32;
 
+/// After reading this many counters, a poll leaves the remaining shards to the next one.
+const COUNTERS_PER_POLL: usize = 16_384;
+
 /// Per-worker state for counting refused clients.
 pub(crate) struct Unserved {
     /// One entry for each cause, in the order of [`for_each_counter`].
     tallies: Vec<Tally>,
     /// The settings number and the number of shards for which `tallies` was built.
     basis: (u64, usize),
+    /// Whether `tallies` has been counted completely since it was built.
+    is_comparable: bool,
+    /// The number of shards that the current count includes.
+    counted: usize,
     to_main: Sender<Increase>,
     increases: Receiver<Increase>,
     next_poll_us: u64,
@@ -60,6 +67,8 @@ impl Unserved {
         (0..workers).map(move |_| Unserved {
             tallies: Vec::new(),
             basis: (0, 0),
+            is_comparable: false,
+            counted: 0,
             to_main: to_main.clone(),
             increases: increases.clone(),
             next_poll_us: 0,
@@ -77,14 +86,16 @@ impl Unserved {
         if !is_due || slots.iter().any(|slot| slot.settings != settings) {
             return;
         }
-        self.next_poll_us = now_us + POLL_INTERVAL_US;
 
-        let is_comparable = std::mem::replace(&mut self.basis, basis) == basis;
-        if !is_comparable {
+        if std::mem::replace(&mut self.basis, basis) != basis {
             self.rebuild(slots);
         }
-        self.count(slots);
+        if !self.count(slots) {
+            return;
+        }
+        self.next_poll_us = now_us + POLL_INTERVAL_US;
 
+        let is_comparable = std::mem::replace(&mut self.is_comparable, true);
         let serves = replica.stepper.ownership.serves();
         for (index, tally) in self.tallies.iter_mut().enumerate() {
             let clients = tally.count.saturating_sub(tally.handled);
@@ -104,6 +115,10 @@ impl Unserved {
     /// Allocates only for the first shard, and after a reload that adds services or pools.
     fn rebuild<F>(&mut self, slots: &[Slot<F>]) {
         self.tallies.clear();
+        self.is_comparable = false;
+        self.counted = 0;
+        self.next_poll_us = 0;
+
         let Some(first) = slots.first() else { return };
         for_each_counter(first, |cause, _| {
             let tally = Tally { cause, count: 0, handled: 0, unreported: 0, next_event_us: 0 };
@@ -111,11 +126,16 @@ impl Unserved {
         });
     }
 
-    fn count<F>(&mut self, slots: &[Slot<F>]) {
-        for tally in &mut self.tallies {
-            tally.count = 0;
+    /// Adds the next shards to the tallies. Returns whether they include all shards.
+    fn count<F>(&mut self, slots: &[Slot<F>]) -> bool {
+        if self.counted == 0 {
+            for tally in &mut self.tallies {
+                tally.count = 0;
+            }
         }
-        for slot in slots {
+
+        let shards = COUNTERS_PER_POLL.div_ceil(self.tallies.len().max(1));
+        for slot in slots.iter().skip(self.counted).take(shards) {
             let mut tallies = self.tallies.iter_mut();
             for_each_counter(slot, |_, count| {
                 if let Some(tally) = tallies.next() {
@@ -123,6 +143,10 @@ impl Unserved {
                 }
             });
         }
+
+        let is_complete = self.counted + shards >= slots.len();
+        self.counted = if is_complete { 0 } else { self.counted + shards };
+        is_complete
     }
 
     fn collect(&mut self, settings: u64) {

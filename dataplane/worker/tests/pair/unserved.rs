@@ -6,7 +6,7 @@ use worker::Event;
 use worker::events::Limit;
 
 use crate::client::Workload;
-use crate::world::{World, relay_config};
+use crate::world::{World, enlarged, relay_config};
 
 /// Returns a configuration that relays to a closed port on the second client's host.
 fn relay() -> SettingsBuilder {
@@ -46,6 +46,15 @@ fn refused_clients_are_aggregated_into_one_event() {
     world.fail_over();
     refuse(&mut world, 3);
     world.run(500_000, |world| reported(world, 1) == [3]);
+}
+
+#[test]
+fn refused_clients_of_large_shards_are_counted_once() {
+    let mut world = World::with(5, 2, [1, 1], &enlarged(relay()));
+    refuse(&mut world, 20);
+    world.run(6_000_000, |world| reported(world, 0).iter().sum::<u64>() >= 20);
+    world.run_for(6_000_000);
+    assert_eq!(reported(&world, 0).iter().sum::<u64>(), 20);
 }
 
 #[test]

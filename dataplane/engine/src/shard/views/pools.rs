@@ -105,6 +105,20 @@ impl<'a> PoolsView<'a> {
         self.shard.pools.get(usize::from(pool))?.writer
     }
 
+    /// Returns whether a pool that needs a record waits for it. Unlike [`Self::unrecorded`], this skips the other pools.
+    #[must_use]
+    pub fn awaits_record(self) -> bool {
+        self.recorded().any(|pool| self.shard.pools[pool].is_unrecorded)
+    }
+
+    /// Returns the indices of the configured pools that need a record, and of all retired pools.
+    fn recorded(self) -> impl Iterator<Item = usize> {
+        let Shard { config, files, pools, .. } = self.shard;
+        let first_retired = files.configured_pools(config).len();
+        let configured = config.recorded_pools().filter(move |pool| *pool < first_retired);
+        configured.chain(first_retired..pools.len())
+    }
+
     /// Returns the indices of the pools that wait for the record.
     pub fn unrecorded(self) -> impl Iterator<Item = u16> {
         unrecorded(&self.shard.pools)
@@ -124,8 +138,9 @@ impl<'a> PoolsView<'a> {
 
     /// Returns the backends of all stateful pools, including removed pools that still have connections.
     pub fn marks(self) -> impl Iterator<Item = BackendMark> {
-        let pools = if self.shard.relays.tables().was_used() { self.shard.pools.len() } else { 0 };
-        (0..pools).flat_map(|pool| marks_in(&self.shard.config, &self.shard.pools, pool))
+        self.recorded()
+            .filter(|_| self.shard.relays.tables().was_used())
+            .flat_map(|pool| marks_in(&self.shard.config, &self.shard.pools, pool))
     }
 
     /// Returns the staleness of a pool's backends in configuration order.

@@ -93,7 +93,10 @@ impl Decisions {
 
     /// Schedules the work that follows from marks, which a step can set at any time.
     pub(super) fn review_marks<N: Nic>(&mut self, stepper: &Stepper<N>, io: &Io<N>) {
-        let is_releasable = |index| self.next_recorded_pool(stepper, index).is_some();
+        let is_releasable = |index: usize| {
+            stepper.shards.slots[index].shard.pools().awaits_record()
+                && self.next_recorded_pool(stepper, index).is_some()
+        };
         self.is_release_due |= (0..stepper.shards.slots.len()).any(is_releasable);
         self.is_observation_due |= io.index == MAIN_WORKER && self.has_unrecorded_mark(stepper);
     }
