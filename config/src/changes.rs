@@ -2,9 +2,12 @@
 //!
 //! `docs/configuration.md` takes its "change" column from [`KEYS`].
 
-use std::{collections::BTreeSet, fmt, net::IpAddr};
+use std::{
+    collections::{BTreeSet, HashSet},
+    fmt,
+    net::IpAddr,
+};
 
-use controlplane::Manifest;
 use hw_profiles::Attach;
 
 use super::{IngressSettings, NodeConfig, Raft, Rule, error::printable};
@@ -303,8 +306,8 @@ pub fn declaration(key: &str) -> Option<&'static (&'static str, Effect, Differs)
 
 /// Returns the keys in which `new` differs from `old`.
 pub fn between(old: &NodeConfig, new: &NodeConfig) -> Vec<Change> {
-    let edited: BTreeSet<_> =
-        lines(old).symmetric_difference(&lines(new)).map(|line| key_of(line)).collect();
+    let lines = [own_lines(old, new), own_lines(new, old)].concat();
+    let edited: BTreeSet<_> = lines.into_iter().map(key_of).collect();
     let mut changes = Vec::new();
     for (path, effect, _) in KEYS.iter().filter(|(.., differs)| differs(old, new)) {
         let is_own =
@@ -335,18 +338,17 @@ pub fn edits(old: &NodeConfig, new: &NodeConfig, changes: &[Change]) -> String {
         .map(|change| &change.key)
         .filter(|key| key.starts_with("cluster.") && *key != "cluster.secret")
         .collect();
-    let [old, new] = [old, new].map(|config| {
-        Vec::from_iter(lines(config).into_iter().filter(|line| keys.contains(&key_of(line))))
-            .join("\n")
+    let [old, new] = [own_lines(old, new), own_lines(new, old)].map(|mut lines| {
+        lines.retain(|line| keys.contains(&key_of(line)));
+        lines.join("\n")
     });
     controlplane::manifest::difference(&old, &new)
 }
 
-/// Returns a line of the form `path = value` for each value in the file.
-fn lines(config: &NodeConfig) -> BTreeSet<String> {
-    let manifest =
-        Manifest::from_settings(&config.source.table()).expect("a TOML table has only string keys");
-    manifest.text().lines().map(Into::into).collect()
+/// Returns the lines that only the file of `config` has.
+fn own_lines<'a>(config: &'a NodeConfig, other: &NodeConfig) -> Vec<&'a str> {
+    let others: HashSet<_> = other.source.lines().collect();
+    config.source.lines().filter(|line| !others.contains(line)).collect()
 }
 
 fn key_of(line: &str) -> String {

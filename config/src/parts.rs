@@ -129,8 +129,7 @@ impl NodeConfig {
             }
         }
 
-        let base = Manifest::from_settings(&settings);
-        base.expect("the configuration serializes with string keys").extended(&resolved)
+        Manifest::from_settings(&settings).extended(&resolved)
     }
 
     /// Returns the text of the manifest for people to compare. Only the cluster's secret could reveal its credentials.

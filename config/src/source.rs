@@ -3,10 +3,11 @@
 use std::{
     fmt,
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, OnceLock},
 };
 
 use controlplane::Manifest;
+use serde_json::json;
 use toml::{Table, Value};
 
 use super::{ConfigError, IngressSettings, NodeConfig, Register, cluster::derived_vmac};
@@ -33,6 +34,8 @@ const HAS_FENCE: &str = "pair_has_fence";
 pub struct Source {
     path: PathBuf,
     text: Arc<str>,
+    /// Every reload compares these several times.
+    lines: Arc<OnceLock<Manifest>>,
 }
 
 impl fmt::Debug for Source {
@@ -44,7 +47,7 @@ impl fmt::Debug for Source {
 
 impl Source {
     pub(super) fn new(path: &Path, text: &str) -> Source {
-        Source { path: path.into(), text: text.into() }
+        Source { path: path.into(), text: text.into(), lines: Arc::default() }
     }
 
     pub fn text(&self) -> &str {
@@ -53,6 +56,12 @@ impl Source {
 
     pub(super) fn table(&self) -> Table {
         strict_toml::to_table(&self.text).expect("the text has been parsed before")
+    }
+
+    /// Returns a line of the form `path = value` for each value in the file.
+    pub(super) fn lines(&self) -> impl Iterator<Item = &str> {
+        let flatten = || Manifest::from_settings(&json!(self.table()));
+        self.lines.get_or_init(flatten).text().lines()
     }
 }
 

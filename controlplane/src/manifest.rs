@@ -1,10 +1,10 @@
 //! Settings that must match on all nodes, as human-readable lines of text.
 
 use std::collections::BTreeMap;
+use std::fmt::Write as _;
 use std::sync::Arc;
 
 use contract::credential::HIDDEN;
-use serde::Serialize;
 use serde_json::Value;
 
 /// Maximum number of lines shown in a diff. Further lines are only counted.
@@ -52,13 +52,11 @@ impl Manifest {
 
     /// Builds a manifest with one line per setting, such as `service[web].port = 80`, in a fixed order. Lists of tables
     /// are keyed by `name` where present, so inserting a table does not change the other lines.
-    ///
-    /// # Errors
-    /// Fails if `settings` cannot be represented as JSON, such as a map with non-string keys.
-    pub fn from_settings(settings: &impl Serialize) -> Result<Manifest, serde_json::Error> {
+    #[must_use]
+    pub fn from_settings(settings: &Value) -> Manifest {
         let mut text = String::new();
-        flatten("", &serde_json::to_value(settings)?, &mut text);
-        Ok(Manifest::new(text))
+        flatten(&mut String::new(), settings, &mut text);
+        Manifest::new(text)
     }
 
     #[must_use]
@@ -72,26 +70,30 @@ impl Manifest {
     }
 }
 
-fn flatten(path: &str, value: &Value, out: &mut String) {
+/// Appends the lines of `value` to `out`. `path` is its key, and is unchanged afterward.
+fn flatten(path: &mut String, value: &Value, out: &mut String) {
+    let path_len = path.len();
     match value {
         Value::Object(fields) => {
             for (key, field) in fields {
-                let dot = if path.is_empty() { "" } else { "." };
-                flatten(&format!("{path}{dot}{key}"), field, out);
+                path.push_str(if path_len == 0 { "" } else { "." });
+                path.push_str(key);
+                flatten(path, field, out);
+                path.truncate(path_len);
             }
         }
         Value::Array(items) => {
             for (index, item) in items.iter().enumerate() {
-                let name = item.get("name").and_then(Value::as_str).map(str::to_owned);
-                let name = name.unwrap_or_else(|| index.to_string());
-                flatten(&format!("{path}[{name}]"), item, out);
+                let _infallible = match item.get("name").and_then(Value::as_str) {
+                    Some(name) => write!(path, "[{name}]"),
+                    None => write!(path, "[{index}]"),
+                };
+                flatten(path, item, out);
+                path.truncate(path_len);
             }
         }
         leaf => {
-            out.push_str(path);
-            out.push_str(" = ");
-            out.push_str(&leaf.to_string());
-            out.push('\n');
+            let _infallible = writeln!(out, "{path} = {leaf}");
         }
     }
 }
@@ -158,8 +160,7 @@ mod tests {
             "shards": 4,
             "vip": ["10.77.0.100/24"],
             "service": [{"name": "web", "port": 80}, {"name": "echo", "port": 7}],
-        }))
-        .unwrap();
+        }));
         assert_eq!(
             manifest.text(),
             "service[web].name = \"web\"\nservice[web].port = 80\n\
