@@ -225,6 +225,11 @@ impl Findings {
         self.marks.get(&address).map(Arc::as_ref)
     }
 
+    /// Includes the backends of earlier configurations.
+    pub(crate) fn marks(&self) -> &Marks {
+        &self.marks
+    }
+
     /// Records that an entry of `remotes` has accepted or refused a connection.
     pub(super) fn record_connect(&self, now_us: u64, remote: usize, is_accepted: bool) {
         let mark = self.mark(self.remotes[remote].backend.endpoint);

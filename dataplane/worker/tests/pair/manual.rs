@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex};
 
-use contract::decisions::Orders;
+use contract::decisions::{Observation, Orders};
 use contract::{Directive, LinkSecrets, Path, PeerIndex, Report};
 use controlplane::Node;
 use worker::ControlPlane;
@@ -17,12 +17,19 @@ struct State {
     report: Report,
     secrets: LinkSecrets,
     orders: Option<Arc<Orders>>,
+    observation: Option<Observation>,
 }
 
 impl Manual {
     pub fn new(directive: Directive) -> Manual {
         let (report, secrets) = Default::default();
-        Manual(Arc::new(Mutex::new(State { directive, report, secrets, orders: None })))
+        Manual(Arc::new(Mutex::new(State {
+            directive,
+            report,
+            secrets,
+            orders: None,
+            observation: None,
+        })))
     }
 
     pub fn plane(&self) -> AnyControl {
@@ -39,6 +46,10 @@ impl Manual {
 
     pub fn set_orders(&self, orders: Orders) {
         self.0.lock().unwrap().orders = Some(Arc::new(orders));
+    }
+
+    pub fn observation(&self) -> Option<Observation> {
+        self.0.lock().unwrap().observation.clone()
     }
 
     pub fn directive(&self) -> Directive {
@@ -85,6 +96,12 @@ impl ControlPlane for AnyControl {
                 secrets.clone_from(&manual.secrets);
                 manual.directive
             }
+        }
+    }
+
+    fn observe(&mut self, _group: usize, observation: Observation) {
+        if let AnyControl::Manual(manual, _) = self {
+            manual.0.lock().unwrap().observation = Some(observation);
         }
     }
 

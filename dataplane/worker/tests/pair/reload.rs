@@ -2,15 +2,20 @@
 
 use std::sync::Arc;
 
-use contract::Role;
+use contract::decisions::Orders;
+use contract::{Directive, Role};
 use crossbeam::channel::Sender;
+use engine::addr::Endpoint;
 use engine::content::Content;
 use engine::settings::{PoolSettings, ServiceKind, ServiceSettings, SettingsBuilder};
+use engine::shard::{ReplayCause, Staleness};
+use worker::checks::{Findings, Mark};
 use worker::{LoadedSettings, Query};
 
 use crate::client::Workload;
-use crate::start_all;
-use crate::world::{World, enlarged, offer, relay_config, shard_config};
+use crate::cluster::{directive, manual};
+use crate::world::{VIP, World, enlarged, offer, relay_config, shard_config};
+use crate::{OPEN, start_all};
 
 pub const NEW: &str = "new configuration";
 
@@ -25,8 +30,12 @@ fn changed() -> SettingsBuilder {
 }
 
 pub fn register_settings(world: &mut World, node: usize, config: SettingsBuilder) {
+    register_with_checks(world, node, config, Findings::default());
+}
+
+fn register_with_checks(world: &mut World, node: usize, config: SettingsBuilder, checks: Findings) {
     let content = Arc::new(Content::new([]).unwrap());
-    let checks = Arc::default();
+    let checks = Arc::new(checks);
     let settings = LoadedSettings {
         number: offer(NEW).number(),
         config: config.build().unwrap(),
@@ -108,6 +117,23 @@ fn summary_of_large_shards_takes_an_iteration_for_each() {
     assert!(iterations > Some(3 * 64), "{iterations:?}");
     let shards = receiver.recv().unwrap().shards;
     assert!(shards.iter().map(|shard| shard.index).eq(0..4));
+}
+
+#[test]
+fn stale_mark_is_observed_although_the_first_shard_lacks_its_pool() {
+    let mut world = World::manual(77, 1, 1, &shard_config(), &[(1, directive(OPEN))]);
+    let (address, mark) = (Endpoint::new(VIP, 9), Arc::new(Mark::default()));
+    let checks = Findings::default().with_marks([(address, Arc::clone(&mark))].into());
+    register_with_checks(&mut world, 0, shard_config(), checks);
+    manual(&world, 0).set(Directive { settings: offer(NEW).number(), ..directive(OPEN) });
+    manual(&world, 0).set_orders(Orders { is_current: true, ..Orders::default() });
+    world.run_for(10_000);
+
+    let stale = Staleness::default().marked(ReplayCause::MissedWrite);
+    mark.raise(stale);
+    world.run_for(1_000_000);
+    let writers = manual(&world, 0).observation().unwrap().writers.unwrap();
+    assert_eq!(writers.marks, [(address.into(), stale.bits())].into());
 }
 
 #[test]

@@ -51,8 +51,10 @@ fn refused_clients_are_aggregated_into_one_event() {
 #[test]
 fn refused_clients_of_large_shards_are_counted_once() {
     let mut world = World::with(5, 2, [1, 1], &enlarged(relay()));
+    // The first count is the baseline, and an idle worker needs a while for it.
+    world.run_for(3_000_000);
     refuse(&mut world, 20);
-    world.run(6_000_000, |world| reported(world, 0).iter().sum::<u64>() >= 20);
+    world.run(10_000_000, |world| reported(world, 0).iter().sum::<u64>() >= 20);
     world.run_for(6_000_000);
     assert_eq!(reported(&world, 0).iter().sum::<u64>(), 20);
 }

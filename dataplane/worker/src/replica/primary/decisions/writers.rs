@@ -206,16 +206,24 @@ impl Decisions {
     pub(super) fn has_unrecorded_mark<N: Nic>(&self, stepper: &Stepper<N>) -> bool {
         let Some(orders) = &self.orders else { return false };
         self.observed_marks(stepper)
-            .any(|(own, latest)| recorded_mark(&orders.record.writers, own.address) < Some(latest))
+            .any(|(address, latest)| recorded_mark(&orders.record.writers, address) < Some(latest))
     }
 
-    /// Returns the first shard's marks in the pools that are not held, each with the latest value of any shard.
+    /// Returns the latest mark in any shard for each backend of the pools that are not held.
     fn observed_marks<N: Nic>(
         &self,
         stepper: &Stepper<N>,
-    ) -> impl Iterator<Item = (BackendMark, Staleness)> {
-        let marks = stepper.marks_of(0).filter(|(own, _)| !self.held.contains(&own.pool));
-        marks.map(|(own, node)| (own, own.observed.max(node.live())))
+    ) -> impl Iterator<Item = (Endpoint, Staleness)> {
+        let in_first = stepper.marks_of(0).filter(|(own, _)| !self.held.contains(&own.pool));
+        let in_first = in_first.map(|(own, node)| (own.address, own.observed.max(node.live())));
+
+        // A removed pool exists only in the shards that have its connections.
+        let all =
+            stepper.config.checks.marks().iter().map(|(address, node)| (*address, node.live()));
+        let removed = all.filter(|(address, latest)| {
+            latest.is_stale() && stepper.marks_of(0).all(|(own, _)| own.address != *address)
+        });
+        in_first.chain(removed)
     }
 
     /// Returns what the record should be. `choice` is a backend that ends the hold of its pool.
@@ -261,8 +269,8 @@ impl Decisions {
         };
         new.marks.clone_from(&recorded.marks);
         new.marks.retain(is_kept);
-        for (own, latest) in self.observed_marks(stepper) {
-            let bits = new.marks.entry(own.address.into()).or_default();
+        for (address, latest) in self.observed_marks(stepper) {
+            let bits = new.marks.entry(address.into()).or_default();
             *bits = latest.bits().max(*bits);
         }
 
