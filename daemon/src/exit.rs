@@ -1,6 +1,8 @@
 //! Exit codes and error reporting.
 
-use std::{io, process::ExitCode};
+use std::process::ExitCode;
+
+use crate::output;
 
 /// General failure. The details are printed to standard error.
 pub const PROBLEM: u8 = 1;
@@ -28,11 +30,7 @@ impl Failure {
 
 /// Prints `error` with its causes and returns the matching exit code.
 pub fn report(error: &anyhow::Error) -> ExitCode {
-    if is_closed_pipe(error) {
-        // The reader closed the pipe, as in `holdfast conns | head`. This is not an error.
-        return ExitCode::SUCCESS;
-    }
-    eprintln!("holdfast: {}", format_error(error));
+    output::eprint_line(format_args!("holdfast: {}", format_error(error)));
     let code = error.downcast_ref::<Failure>().map_or(PROBLEM, |failure| failure.code);
     ExitCode::from(code)
 }
@@ -51,13 +49,10 @@ fn format_error(error: &anyhow::Error) -> String {
     text
 }
 
-fn is_closed_pipe(error: &anyhow::Error) -> bool {
-    let is_pipe = |cause: &io::Error| cause.kind() == io::ErrorKind::BrokenPipe;
-    error.chain().any(|cause| cause.downcast_ref::<io::Error>().is_some_and(is_pipe))
-}
-
 #[cfg(test)]
 mod tests {
+    use std::io;
+
     use anyhow::Context;
 
     use super::*;

@@ -28,6 +28,16 @@ fn holdfast(args: &[&str], code: i32) -> Output {
     Output { stdout: text(output.stdout), stderr: text(output.stderr) }
 }
 
+/// Runs `holdfast` with standard output and standard error connected to a pipe without a reader.
+fn exit_code_without_reader(args: &[&str]) -> Option<i32> {
+    let (reader, writer) = std::io::pipe().unwrap();
+    drop(reader);
+
+    let mut command = Command::new(env!("CARGO_BIN_EXE_holdfast"));
+    command.args(args).stdout(writer.try_clone().unwrap()).stderr(writer);
+    command.status().unwrap().code()
+}
+
 /// Commands that send a request to a running node.
 const NODE_COMMANDS: [&str; 8] =
     ["status", "conns", "events", "reload", "switchover", "drain", "undrain", "upgrade-check"];
@@ -293,6 +303,27 @@ fn events_are_printed_as_text_or_json_lines() {
     assert_eq!(events.len(), 2);
     assert_eq!(events[1]["name"], "refused");
     assert!(requests.join().unwrap()[0].starts_with("GET /v1/events?after=0&"));
+}
+
+#[test]
+fn closed_pipe_does_not_change_the_exit_code() {
+    const REFUSED: &str = r#"{"outcome": {"state": "in_effect"}, "keys": [], "refusal": "no",
+        "has_new_files": false, "warnings": []}"#;
+    let (directory, file) = write_config(&NODE.replace("lan0", "no-such-lan"));
+    let socket = directory.path().join("a.sock");
+    mock_node(&socket, &[REFUSED, EVENTS]);
+
+    let [file, socket] = [&file, &socket].map(|path| path.to_str().unwrap());
+    for (args, code) in [
+        (&["check", "-c", file][..], 0),
+        (&["man"], 0),
+        (&["doctor", "-c", file], 1),
+        (&["reload", "--dry-run", "-s", socket], 1),
+        (&["events", "--follow", "-s", socket], 0),
+        (&["status", "-s", "/no/such/node.sock"], 3),
+    ] {
+        assert_eq!(exit_code_without_reader(args), Some(code), "{args:?}");
+    }
 }
 
 #[test]

@@ -1,9 +1,6 @@
 //! `holdfast backends`: lists and controls the backends of a running node.
 
-use std::{
-    io::{self, Write},
-    process::ExitCode,
-};
+use std::{io::Write, process::ExitCode};
 
 use admin::{
     AdminClient, BackendCommand, BackendHealth, BackendStatus, Counters, GroupStatus, PoolStatus,
@@ -15,7 +12,10 @@ use crate::{
     cli::{BackendsAction, BackendsArgs},
     commands::{node_socket, status},
     exit,
-    output::text::{self, Table},
+    output::{
+        self,
+        text::{self, Table},
+    },
 };
 
 /// Lists the backends of all pools, or sends the node a command for one backend.
@@ -29,7 +29,7 @@ pub fn backends(args: &BackendsArgs) -> anyhow::Result<ExitCode> {
         } else {
             describe(&result, obstacle(&client, &result))
         };
-        writeln!(io::stdout(), "{text}")?;
+        writeln!(output::stdout(), "{text}")?;
         let is_complete = result.elsewhere.is_empty();
         return Ok(if is_complete { ExitCode::SUCCESS } else { exit::PROBLEM.into() });
     }
@@ -48,7 +48,7 @@ pub fn backends(args: &BackendsArgs) -> anyhow::Result<ExitCode> {
                 + &missing_groups(&status.groups)
         }
     };
-    io::stdout().write_all(text.as_bytes())?;
+    output::stdout().write_all(text.as_bytes())?;
     Ok(ExitCode::SUCCESS)
 }
 

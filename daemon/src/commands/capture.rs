@@ -70,15 +70,15 @@ pub fn capture(args: &CaptureArgs) -> anyhow::Result<ExitCode> {
         outcome.as_ref().map_err(status::failure)?;
     }
     let Contents { packets, lost, .. } = file.contents;
-    eprintln!(
+    crate::output::eprint_line(format_args!(
         "{} packets, {} in {:.1} s; {} more dropped because the capture buffer was full",
         text::count(packets),
         text::bytes(file.bytes),
         started.elapsed().as_secs_f64(),
         text::count(lost)
-    );
+    ));
 
-    // If the reader closed the pipe, `exit::report` treats this error as success.
+    let written = crate::output::or_if_closed(written, ());
     written.with_context(|| format!("cannot write {}", args.write.display()))?;
     outcome.context("the node aborted the capture; the file is valid up to that point")?;
     Ok(ExitCode::SUCCESS)

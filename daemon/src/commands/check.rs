@@ -2,7 +2,7 @@
 
 use std::{
     collections::HashMap,
-    io::{self, Write},
+    io::Write,
     path::{Path, PathBuf},
     process::ExitCode,
 };
@@ -23,7 +23,7 @@ use serde::Serialize;
 use crate::{
     certificates::{TlsServices, now_unix},
     cli::CheckArgs,
-    output::{text, warnings},
+    output::{self, text, warnings},
 };
 
 /// Loads the configuration with its content directories and certificates, and prints a summary.
@@ -31,7 +31,7 @@ pub fn check(args: &CheckArgs) -> anyhow::Result<ExitCode> {
     if config::witness::is_witness_file(&args.config) && !(args.json || args.manifest) {
         let witness = config::witness::load(&args.config).context("invalid configuration")?;
         writeln!(
-            io::stdout(),
+            output::stdout(),
             "witness {} of cluster {} at {}",
             witness.raft.name,
             witness.cluster,
@@ -43,7 +43,7 @@ pub fn check(args: &CheckArgs) -> anyhow::Result<ExitCode> {
     let config = config::load_strict(&args.config, &mut remarks);
     warnings::print(&remarks);
     let config = config.context("invalid configuration")?;
-    let content = content_loader::load(&config.content_roots, |left_out| eprintln!("{left_out}"))?;
+    let content = content_loader::load(&config.content_roots, output::eprint_line)?;
     crate::run::check_commands::verify(&config)?;
     crate::run::detours::needs::verify(&config)?;
     let mut problems = Vec::new();
@@ -57,7 +57,7 @@ pub fn check(args: &CheckArgs) -> anyhow::Result<ExitCode> {
     } else {
         render(&config, &content, &tls)
     };
-    io::stdout().write_all(text.as_bytes())?;
+    output::stdout().write_all(text.as_bytes())?;
     if let Some((service, _)) = tls.expired().next() {
         anyhow::bail!("clients will reject the expired certificate of service {service}");
     }

@@ -1,10 +1,6 @@
 //! `holdfast conns`: lists the connections of a running node, like `ss`.
 
-use std::{
-    fmt::Display,
-    io::{self, Write},
-    process::ExitCode,
-};
+use std::{fmt::Display, io::Write, process::ExitCode};
 
 use admin::{
     AdminClient, ConnMode, ConnPage, ConnRow, ConnStandby, ConnStats, ConnTls, Coverage, Filter,
@@ -14,7 +10,10 @@ use crate::{
     cli::ConnsArgs,
     commands::{node_socket, status},
     exit::Failure,
-    output::text::{self, Table},
+    output::{
+        self,
+        text::{self, Table},
+    },
 };
 
 const TABLE_ROWS: usize = 1000;
@@ -41,7 +40,7 @@ pub fn conns(args: &ConnsArgs) -> anyhow::Result<ExitCode> {
     }
 
     let text = if args.json { serde_json::to_string(&page.rows)? + "\n" } else { render(&page) };
-    io::stdout().write_all(text.as_bytes())?;
+    output::stdout().write_all(text.as_bytes())?;
     check_complete(&page, limit)?;
     Ok(ExitCode::SUCCESS)
 }

@@ -1,22 +1,19 @@
 //! Shell completions and manual pages, generated from the command-line definition.
 
-use std::{
-    fs,
-    io::{self, Write},
-    process::ExitCode,
-};
+use std::{fs, io::Write, process::ExitCode};
 
 use anyhow::Context;
 use clap::CommandFactory;
 
 use crate::cli::{Cli, CompletionsArgs, ManArgs};
+use crate::output;
 
 /// Runs `holdfast completions`, which prints a shell completion script.
 pub fn completions(args: &CompletionsArgs) -> anyhow::Result<ExitCode> {
-    // Render into a buffer first, because the generator panics if its output is closed (`… | head`).
+    // The generator panics if it cannot write.
     let mut text = Vec::new();
     clap_complete::generate(args.shell, &mut Cli::command(), "holdfast", &mut text);
-    io::stdout().write_all(&text)?;
+    output::stdout().write_all(&text)?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -30,6 +27,6 @@ pub fn man(args: &ManArgs) -> anyhow::Result<ExitCode> {
     }
     let mut text = Vec::new();
     clap_mangen::Man::new(Cli::command()).render(&mut text)?;
-    io::stdout().write_all(&text)?;
+    output::stdout().write_all(&text)?;
     Ok(ExitCode::SUCCESS)
 }

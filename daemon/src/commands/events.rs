@@ -1,18 +1,13 @@
 //! `holdfast events`: prints the event history of a running node.
 
-use std::{
-    io::{self, Write},
-    process::ExitCode,
-    thread,
-    time::Duration,
-};
+use std::{process::ExitCode, thread, time::Duration};
 
 use admin::{AdminClient, AdminError, EventRecord};
 
 use crate::{
     cli::EventsArgs,
     commands::{node_socket, status},
-    output::text,
+    output::{self, text},
 };
 
 /// A query limit that exceeds the number of events a node retains.
@@ -28,13 +23,12 @@ pub fn events(args: &EventsArgs) -> anyhow::Result<ExitCode> {
     loop {
         let records =
             events_after(last.as_ref(), fetch).map_err(|error| status::failure(&error))?;
-        let mut stdout = io::stdout().lock();
+        let mut lines = String::new();
         for record in &records {
-            let line = if args.json { serde_json::to_string(record)? } else { line(record) };
-            writeln!(stdout, "{line}")?;
+            lines += &if args.json { serde_json::to_string(record)? } else { line(record) };
+            lines.push('\n');
         }
-        stdout.flush()?;
-        if !args.follow {
+        if !output::print_next(&lines)? || !args.follow {
             return Ok(ExitCode::SUCCESS);
         }
         last = records.into_iter().last().or(last);

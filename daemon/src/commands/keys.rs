@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    io::{self, Write},
+    io::Write,
     iter,
     process::ExitCode,
 };
@@ -14,7 +14,7 @@ use serde::Serialize;
 use crate::{
     cli::{KeysAction, KeysArgs},
     commands::{node_socket, status},
-    output::text::Table,
+    output::{self, text::Table},
 };
 
 /// Prints the keys, after making the node reload them if requested.
@@ -29,7 +29,7 @@ pub fn keys(args: &KeysArgs) -> anyhow::Result<ExitCode> {
     } else {
         render(&member)
     };
-    io::stdout().write_all(text.as_bytes())?;
+    output::stdout().write_all(text.as_bytes())?;
     Ok(ExitCode::SUCCESS)
 }
 

@@ -1,16 +1,15 @@
 //! `holdfast profiles`: lists the supported hardware, its settings, and the matching NICs in this machine.
 
-use std::{
-    fs,
-    io::{self, Write},
-    path::Path,
-    process::ExitCode,
-};
+use std::{fs, io::Write, path::Path, process::ExitCode};
 
 use hw_profiles::{PciId, Profile};
 use serde::Serialize;
 
-use crate::{cli::ProfilesArgs, exit::Failure, output::text::Table};
+use crate::{
+    cli::ProfilesArgs,
+    exit::Failure,
+    output::{self, text::Table},
+};
 
 #[derive(Debug, PartialEq, Eq, Serialize)]
 pub struct Nic {
@@ -48,7 +47,7 @@ pub fn profiles(args: &ProfilesArgs) -> anyhow::Result<ExitCode> {
             if json { list_json(&profiles, &nics)? } else { list(&profiles, &nics) }
         }
     };
-    io::stdout().write_all(text.as_bytes())?;
+    output::stdout().write_all(text.as_bytes())?;
     Ok(ExitCode::SUCCESS)
 }
 

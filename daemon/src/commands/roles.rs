@@ -17,7 +17,7 @@ use crate::{
     cli::{DrainArgs, PromoteArgs, SwitchoverArgs, UndrainArgs, WaitArgs},
     commands::{node_socket, status},
     exit::Failure,
-    output::text,
+    output::{self, text},
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -195,10 +195,9 @@ fn leave(client: &AdminClient, timeout: Duration, has_begun: &mut bool) -> anyho
                 if waited > QUIET_TIME && !has_explained {
                     has_explained = true;
                     if io::stderr().is_terminal() {
-                        let _closed = writeln!(
-                            io::stderr(),
+                        output::eprint_line(format_args!(
                             "waiting for a peer that can take over: {refusal}"
-                        );
+                        ));
                     }
                 }
                 thread::sleep(RETRY_INTERVAL);
@@ -321,7 +320,7 @@ fn wait_until<T>(
 }
 
 fn print_result(text: &str) -> anyhow::Result<ExitCode> {
-    writeln!(io::stdout(), "{text}")?;
+    writeln!(output::stdout(), "{text}")?;
     Ok(ExitCode::SUCCESS)
 }
 

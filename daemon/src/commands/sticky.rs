@@ -1,9 +1,6 @@
 //! `holdfast sticky`: lists and clears the clients of sticky pools.
 
-use std::{
-    io::{self, Write},
-    process::ExitCode,
-};
+use std::{io::Write, process::ExitCode};
 
 use admin::{AdminClient, StickyFilter, StickyPage};
 
@@ -11,7 +8,10 @@ use crate::{
     cli::StickyArgs,
     commands::{node_socket, status},
     exit::Failure,
-    output::text::{self, Table},
+    output::{
+        self,
+        text::{self, Table},
+    },
 };
 
 const TABLE_ROWS: usize = 1000;
@@ -36,7 +36,7 @@ fn list(node: &AdminClient, filter: &StickyFilter, args: &StickyArgs) -> anyhow:
     let limit = args.limit.unwrap_or(if args.json { usize::MAX } else { TABLE_ROWS });
     let page = node.sticky(filter, limit).map_err(|error| status::failure(&error))?;
     let text = if args.json { serde_json::to_string(&page.rows)? + "\n" } else { render(&page) };
-    io::stdout().write_all(text.as_bytes())?;
+    output::stdout().write_all(text.as_bytes())?;
 
     let rows = page.rows.len();
     anyhow::ensure!(
@@ -55,7 +55,7 @@ fn clear(node: &AdminClient, filter: &StickyFilter, args: &StickyArgs) -> anyhow
         Some(count) => format!("cleared {}", clients(count)),
         None => "cleared the matching clients on the primary".into(),
     };
-    Ok(writeln!(io::stdout(), "{text}")?)
+    Ok(writeln!(output::stdout(), "{text}")?)
 }
 
 fn render(page: &StickyPage) -> String {

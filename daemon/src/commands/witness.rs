@@ -18,7 +18,7 @@ use tracing::info;
 use crate::{
     cli::WitnessArgs,
     exit::Failure,
-    output::warnings,
+    output::{self, warnings},
     run::{Logging, ReloadParts, Signals, incarnation, install_log, register, supervisor},
 };
 
@@ -127,6 +127,6 @@ pub fn reload(file: &Path) -> anyhow::Result<ExitCode> {
     warnings::print(&parts.warnings);
     let text =
         if parts.applied.is_empty() { "no changes".into() } else { parts.applied.join("\n") };
-    writeln!(io::stdout(), "{text}")?;
+    writeln!(output::stdout(), "{text}")?;
     Ok(ExitCode::SUCCESS)
 }

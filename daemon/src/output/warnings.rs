@@ -1,15 +1,10 @@
 //! Shows warnings about configuration files to the operator.
 
-use std::io::{self, Write};
-
 use tracing::warn;
 
 /// Prints warnings to standard error, for commands that have no logger or have not installed it yet.
 pub fn print(warnings: &[String]) {
-    for warning in warnings {
-        // A closed standard error must not fail the command.
-        let _ = writeln!(io::stderr(), "{}", line(warning));
-    }
+    warnings.iter().for_each(|warning| super::eprint_line(line(warning)));
 }
 
 pub fn log(warnings: &[String]) {

@@ -20,16 +20,14 @@ mod propose;
 mod register;
 mod routed;
 
-use std::{
-    io::{self, Write},
-    process::ExitCode,
-};
+use std::{io::Write, process::ExitCode};
 
 use anyhow::Context;
 use config::NodeConfig;
 use serde::Serialize;
 
 use crate::machine::system::System;
+use crate::output;
 use crate::{cli::DoctorArgs, exit, machine};
 use finding::{Finding, Report, Severity};
 
@@ -37,7 +35,7 @@ use finding::{Finding, Report, Severity};
 pub fn doctor(args: &DoctorArgs) -> anyhow::Result<ExitCode> {
     let mut remarks = Vec::new();
     let config = args.config.as_ref().map(|path| config::load(path, &mut remarks)).transpose();
-    crate::output::warnings::print(&remarks);
+    output::warnings::print(&remarks);
     let config = config.context("invalid configuration")?;
     let system = System::default();
     let mut report = Report::default();
@@ -64,7 +62,7 @@ pub fn doctor(args: &DoctorArgs) -> anyhow::Result<ExitCode> {
         let done = done.iter().flatten().map(|done| format!("done    {done}\n"));
         done.collect::<String>() + &render(&report, config.is_some(), lines.as_deref())
     };
-    io::stdout().write_all(text.as_bytes())?;
+    output::stdout().write_all(text.as_bytes())?;
     let failed = report.count(Severity::Error) > 0;
     Ok(ExitCode::from(if failed { exit::PROBLEM } else { 0 }))
 }

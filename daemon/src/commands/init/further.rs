@@ -13,7 +13,12 @@ use config::{NodeConfig, Register};
 use host::Topology;
 
 use super::{Draft, appliance_peer, has_hardware_options, write_new};
-use crate::{cli::InitArgs, exit::Failure, machine::system::System, output::text::shell_word};
+use crate::{
+    cli::InitArgs,
+    exit::Failure,
+    machine::system::System,
+    output::{self, text::shell_word},
+};
 
 /// Adds a peer to the node's file at `path`, unless it has that address already.
 pub(super) fn add(path: &Path, address: IpAddr) -> anyhow::Result<()> {
@@ -22,7 +27,7 @@ pub(super) fn add(path: &Path, address: IpAddr) -> anyhow::Result<()> {
     let config = config::parse(&text, path, &mut Vec::new()).context("invalid configuration")?;
     let host =
         config.node.host.as_ref().context("--add needs host mode; add a [[peer]] table by hand")?;
-    let (file, mut out) = (shell_word(&path.display().to_string()), io::stdout());
+    let (file, mut out) = (shell_word(&path.display().to_string()), output::stdout());
     if host.address == address || host.peers.contains(&address) {
         return Ok(writeln!(out, "{file} already has the node at {address}.")?);
     }

@@ -23,7 +23,7 @@ use crate::{
     cli::InitArgs,
     exit::Failure,
     machine::{netdev, system::System},
-    output::text::shell_word,
+    output::{self, text::shell_word},
     run::random_bytes,
 };
 
@@ -91,7 +91,7 @@ pub fn init(args: &InitArgs) -> anyhow::Result<ExitCode> {
     install(&draft, voter, &path)?;
 
     let file = shell_word(&path.display().to_string());
-    let mut out = io::stdout();
+    let mut out = output::stdout();
     if let Some(config) = &appliance {
         write!(out, "{}", appliance::describe(config))?;
     }
@@ -139,7 +139,7 @@ fn print_next_steps(
     is_appliance: bool,
     file: &str,
 ) -> io::Result<()> {
-    let mut out = io::stdout();
+    let mut out = output::stdout();
     if args.peer.is_some() {
         writeln!(
             out,
@@ -231,7 +231,7 @@ fn first_node(args: &InitArgs, topology: &Topology) -> anyhow::Result<String> {
     check_addresses(own, peer, args.witness, &vips, topology)?;
 
     let text = host_file(args, own, peer, &vips, smallest_mtu(own, &vips, topology))?;
-    writeln!(io::stdout(), "This machine's address is {own}.")?;
+    writeln!(output::stdout(), "This machine's address is {own}.")?;
     Ok(text)
 }
 

@@ -2,10 +2,7 @@
 
 mod follow;
 
-use std::{
-    io::{self, Write},
-    process::ExitCode,
-};
+use std::{io::Write, process::ExitCode};
 
 use admin::{AdminClient, AdminError, KeyChange, ReloadPreview, ReloadReport};
 use config::changes::Effect;
@@ -15,7 +12,7 @@ use crate::{
     cli::ReloadArgs,
     commands::{node_socket, status, witness},
     exit,
-    output::warnings,
+    output::{self, warnings},
 };
 
 /// Makes the node reload its files and prints the result.
@@ -49,11 +46,11 @@ pub fn reload(args: &ReloadArgs) -> anyhow::Result<ExitCode> {
     };
     if is_open {
         follow::follow(&client, timeout, &mut report)
-            .inspect_err(|_| print!("{}", local_parts(&report)))?;
+            .inspect_err(|_| drop(output::print_next(&local_parts(&report))))?;
     }
 
     let text = if args.json { serde_json::to_string(&report)? + "\n" } else { describe(&report) };
-    io::stdout().write_all(text.as_bytes())?;
+    output::stdout().write_all(text.as_bytes())?;
     let is_blocked = matches!(report.outcome, Outcome::Blocked(_));
     Ok(if is_blocked { exit::PROBLEM.into() } else { ExitCode::SUCCESS })
 }
@@ -94,7 +91,7 @@ fn preview(client: &AdminClient, json: bool) -> anyhow::Result<ExitCode> {
     }
 
     let text = if json { serde_json::to_string(&preview)? + "\n" } else { text };
-    io::stdout().write_all(text.as_bytes())?;
+    output::stdout().write_all(text.as_bytes())?;
     let would_fail = refusal.is_some() || matches!(outcome, Outcome::Blocked(_));
     Ok(if would_fail { exit::PROBLEM.into() } else { ExitCode::SUCCESS })
 }

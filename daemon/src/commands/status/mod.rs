@@ -25,6 +25,7 @@ use crate::{
     cli::StatusArgs,
     commands::node_socket,
     exit::{Failure, PROBLEM},
+    output,
 };
 pub use render::role;
 pub use summary::is_healthy;
@@ -36,27 +37,22 @@ const CLEAR_SCREEN: &str = "\x1b[H\x1b[2J";
 pub fn status(args: &StatusArgs) -> anyhow::Result<ExitCode> {
     let client = AdminClient::new(&node_socket::choose(&args.socket)?);
     let mut previous: Option<Status> = None;
-    let mut output = || {
+    let mut fetch = || {
         if args.latency { latencies(&client, args) } else { state(&client, args, &mut previous) }
     };
     let Some(seconds) = args.watch else {
-        print(&output()?)?;
+        output::stdout().write_all(fetch()?.as_bytes())?;
         let problem = previous.filter(|_| args.check).and_then(|status| check(status.member));
-        let Some(problem) = problem else { return Ok(ExitCode::SUCCESS) };
-        eprintln!("holdfast: {problem}");
-        return Ok(ExitCode::from(PROBLEM));
+        return problem.map_or(Ok(ExitCode::SUCCESS), |problem| Err(anyhow::Error::msg(problem)));
     };
     let pause = Duration::try_from_secs_f64(seconds.max(0.1)).map_err(|_| {
         Failure::usage(format!("invalid --watch={seconds}: expected a number of seconds, e.g. 1"))
     })?;
-    loop {
-        let text = output()?;
-        if !args.json && io::stdout().is_terminal() {
-            io::stdout().write_all(CLEAR_SCREEN.as_bytes())?;
-        }
-        print(&text)?;
+    let clear = if !args.json && io::stdout().is_terminal() { CLEAR_SCREEN } else { "" };
+    while output::print_next(&format!("{clear}{}", fetch()?))? {
         thread::sleep(pause);
     }
+    Ok(ExitCode::SUCCESS)
 }
 
 /// Returns why `--check` fails. It covers the file too, because a restart cannot fail for a change
@@ -112,12 +108,6 @@ fn latencies(client: &AdminClient, args: &StatusArgs) -> anyhow::Result<String> 
     } else {
         latency::render(&report, args.per_core)
     })
-}
-
-fn print(text: &str) -> io::Result<()> {
-    let mut stdout = io::stdout().lock();
-    stdout.write_all(text.as_bytes())?;
-    stdout.flush()
 }
 
 /// Converts an admin API error into a failure with the appropriate exit code.

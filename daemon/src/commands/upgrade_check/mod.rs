@@ -8,11 +8,7 @@ mod link;
 mod pause;
 mod release;
 
-use std::{
-    io::{self, Write},
-    path::PathBuf,
-    process::ExitCode,
-};
+use std::{io::Write, path::PathBuf, process::ExitCode};
 
 use admin::{AdminClient, Status};
 use controlplane::{NodeState, status::Versions};
@@ -22,6 +18,7 @@ use crate::{
     cli::UpgradeCheckArgs,
     commands::{node_socket, status},
     exit::PROBLEM,
+    output,
 };
 use pause::Pause;
 use release::Release;
@@ -77,7 +74,7 @@ struct RunningNode {
 /// Fails if the node does not respond or the binary does not print its versions.
 pub fn upgrade_check(args: &UpgradeCheckArgs) -> anyhow::Result<ExitCode> {
     if args.print {
-        writeln!(io::stdout(), "{}", release::own_formats()?)?;
+        writeln!(output::stdout(), "{}", release::own_formats()?)?;
         return Ok(ExitCode::SUCCESS);
     }
 
@@ -97,7 +94,7 @@ pub fn upgrade_check(args: &UpgradeCheckArgs) -> anyhow::Result<ExitCode> {
     } else {
         verdict.describe(&other.name)
     };
-    io::stdout().write_all(text.as_bytes())?;
+    output::stdout().write_all(text.as_bytes())?;
     Ok(if verdict.way == UpgradeMethod::None { ExitCode::from(PROBLEM) } else { ExitCode::SUCCESS })
 }
 
