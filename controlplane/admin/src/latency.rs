@@ -7,6 +7,15 @@ use serde::{Deserialize, Serialize};
 /// Distributions by name. Each name ends with the unit of its values. Any release may add new ones.
 pub type Distributions = BTreeMap<String, Distribution>;
 
+/// The period that a [`LatencyReport`] covers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LatencyPeriod {
+    SinceStart,
+    SinceReset,
+    /// Like `SinceReset`, and the next period begins now.
+    UntilReset,
+}
+
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LatencyReport {
     /// Current time on the node's monotonic clock.

@@ -24,7 +24,9 @@ pub use conns::{
 };
 pub use error::{ApiError, ErrorCode};
 pub use filter::{Filter, FilterError};
-pub use latency::{Bucket, Distribution, Distributions, LatencyReport, WorkerLatency};
+pub use latency::{
+    Bucket, Distribution, Distributions, LatencyPeriod, LatencyReport, WorkerLatency,
+};
 pub use server::{AdminSource, RequestError, Unavailable, router, serve};
 pub use socket::{AdminSocket, BindError};
 pub use sticky::{StickyCleared, StickyFilter, StickyPage, StickyRow};

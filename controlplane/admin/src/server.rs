@@ -24,7 +24,7 @@ use super::capture::{CaptureRequest, CaptureStream};
 use super::conns::ConnPage;
 use super::error::ApiError;
 use super::filter::Filter;
-use super::latency::LatencyReport;
+use super::latency::{LatencyPeriod, LatencyReport};
 use super::socket::{AdminSocket, Listener};
 use super::sticky::{StickyCleared, StickyFilter, StickyPage};
 use super::types::{BackendCommand, EventRecord, KeyNames, ReloadPreview, ReloadReport, Status};
@@ -95,8 +95,7 @@ pub trait AdminSource: Send + Sync + 'static {
         self.role_command(RoleCommand::Switchover { to, force })
     }
 
-    /// Returns the latencies recorded so far. Restarts the recording if `reset` is set.
-    fn latency(&self, reset: bool) -> Result<LatencyReport, Unavailable>;
+    fn latency(&self, period: LatencyPeriod) -> Result<LatencyReport, Unavailable>;
 
     /// Reloads the shared keys and starts using them. With `force`, does so even if this node and its peer could no
     /// longer communicate.
@@ -290,7 +289,7 @@ async fn events<S: AdminSource>(
 
 /// Returns the [latency histograms](monitoring.md#latency-histograms), combined in `all` and separately in `workers`.
 async fn latency<S: AdminSource>(State(source): State<Arc<S>>) -> Response {
-    respond(move || source.latency(false)).await
+    respond(move || source.latency(LatencyPeriod::SinceReset)).await
 }
 
 /// Streams a packet capture as pcapng. Out-of-range parameters are clamped. Parameters: `filter` (without `state`),
@@ -313,9 +312,9 @@ async fn capture<S: AdminSource>(
     }
 }
 
-/// Returns the latency histograms and clears them.
+/// Returns the latency histograms and clears them. The metrics keep their counts.
 async fn reset_latency<S: AdminSource>(State(source): State<Arc<S>>) -> Response {
-    respond(move || source.latency(true)).await
+    respond(move || source.latency(LatencyPeriod::UntilReset)).await
 }
 
 /// Starts a switchover on the primary. Returns `accepted`: `began` (with an `attempt` number), `done` or

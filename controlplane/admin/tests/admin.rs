@@ -54,7 +54,8 @@ impl AdminSource for Source {
         }
     }
 
-    fn latency(&self, reset: bool) -> Result<LatencyReport, Unavailable> {
+    fn latency(&self, period: admin::LatencyPeriod) -> Result<LatencyReport, Unavailable> {
+        let reset = period == admin::LatencyPeriod::UntilReset;
         Ok(LatencyReport { since_us: u64::from(reset), ..LatencyReport::default() })
     }
 

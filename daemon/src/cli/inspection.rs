@@ -43,7 +43,7 @@ pub struct StatusArgs {
     /// Also print the histograms of each core
     #[arg(long, requires = "latency")]
     pub per_core: bool,
-    /// Reset the histograms after printing them
+    /// Reset the histograms after printing them; the metrics keep their counts
     #[arg(long, requires = "latency")]
     pub reset: bool,
 }

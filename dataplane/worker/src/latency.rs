@@ -59,9 +59,11 @@ impl Latency {
         }
     }
 
-    /// Clears all samples without freeing memory.
-    pub fn reset(&mut self) {
-        self.all_mut().into_iter().for_each(Histogram::reset);
+    /// Removes the samples of an earlier copy of these histograms.
+    pub fn subtract(&mut self, earlier: &Latency) {
+        for (rest, (_, part)) in self.all_mut().into_iter().zip(earlier.named()) {
+            rest.subtract(part).expect("the counts of a histogram never fall");
+        }
     }
 
     /// Returns the histograms in the same order as [`named`](Self::named).
@@ -94,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn histograms_can_be_merged_and_reset() {
+    fn histograms_can_be_added_and_subtracted() {
         let mut first = Latency::default();
         let mut second = Latency::default();
         first.gate_ns.saturating_record_n(50_000, 3);
@@ -105,8 +107,9 @@ mod tests {
         assert!(first.gate_ns.value_at_quantile(0.5).abs_diff(50_000) <= 500);
         // Values above the maximum are clamped.
         assert!(first.gate_ns.max().abs_diff(MAX_NS) <= MAX_NS / 50);
-        first.reset();
-        assert!(first.named().iter().all(|(_, histogram)| histogram.is_empty()));
+        first.subtract(&second);
+        assert_eq!((first.gate_ns.len(), first.batch_segments.len()), (3, 0));
+        assert!(first.gate_ns.max().abs_diff(50_000) <= 500);
     }
 
     #[test]

@@ -48,7 +48,7 @@ pub enum Query {
     Sticky(Arc<StickyRequest>, ListCursor, Sender<Option<StickyChunk>>),
     /// See [`Ledger::set_node_addresses`](engine::ledger::Ledger::set_node_addresses). It applies to all workers.
     NodeAddresses(Arc<[Addr]>, Sender<()>),
-    Latency(AfterReading, Sender<LatencySummary>),
+    Latency(Sender<LatencySummary>),
     /// Replaces the log's encryption keys. An unencrypted log remains unencrypted.
     Keys(KeyRing, Sender<()>),
     /// Replaces the peers' addresses on the worker's ports.
@@ -98,18 +98,10 @@ pub struct PeerAddresses {
 /// When a port last received a control message from each peer's configured address, in microseconds.
 pub type PeersSeen = [Option<u64>; MAX_PEERS];
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum AfterReading {
-    Keep,
-    Reset,
-}
-
 #[derive(Clone, Debug, Default)]
 pub struct LatencySummary {
     pub worker: u16,
-    /// Start of the recording period on the node's clock, in microseconds; 0 means since the node started.
-    pub since_us: u64,
-    /// The samples recorded since `since_us`.
+    /// The samples recorded since the node started.
     pub latency: Latency,
     /// The packets that the kernel's fast path has forwarded in that time.
     pub untimed_packets: u64,

@@ -99,7 +99,8 @@ impl AdminSource for Source {
         (1..=2).filter(|seq| *seq > after).take(limit).map(event).collect()
     }
 
-    fn latency(&self, reset: bool) -> Result<LatencyReport, Unavailable> {
+    fn latency(&self, period: admin::LatencyPeriod) -> Result<LatencyReport, Unavailable> {
+        let reset = period == admin::LatencyPeriod::UntilReset;
         Ok(LatencyReport { since_us: u64::from(reset), ..LatencyReport::default() })
     }
 

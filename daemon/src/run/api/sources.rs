@@ -18,8 +18,8 @@ use std::{
 
 use admin::{
     AdminSource, BackendCommand, BackendStatus, CaptureRequest, CaptureStream, ConnPage, ConnRow,
-    ConnectionCounts, EventRecord, Filter, GroupStatus, KeyNames, LatencyReport, LinkStatus,
-    MemoryStatus, PoolStatus, ReloadPreview, ReloadReport, RequestError, ServiceStatus,
+    ConnectionCounts, EventRecord, Filter, GroupStatus, KeyNames, LatencyPeriod, LatencyReport,
+    LinkStatus, MemoryStatus, PoolStatus, ReloadPreview, ReloadReport, RequestError, ServiceStatus,
     StateTransferStatus, Status, StickyCleared, StickyFilter, StickyPage, Unavailable, VipStatus,
     WorkerStatus, types::Counters,
 };
@@ -35,7 +35,7 @@ use runner::{Control, Request};
 use tracing::info;
 use worker::{
     Clock, LoadedSettings, MonotonicClock, Query, WakingSender,
-    query::{AfterReading, ListCursor, ShardSummary, Summary},
+    query::{ListCursor, ShardSummary, Summary},
 };
 
 use super::{EventLog, capture::Captures, groups, health, latency, rows, tls};
@@ -71,6 +71,7 @@ pub struct Sources {
     workers: Vec<WakingSender<Query>>,
     events: Arc<EventLog>,
     register: Option<register::Handle>,
+    last_reset: latency::LastReset,
     captures: Captures,
     nics: NicStatus,
     pub fast_path: Option<host_mode::FastPathState>,
@@ -101,6 +102,7 @@ impl Sources {
             workers,
             events,
             register,
+            last_reset: latency::LastReset::default(),
             captures: Captures::default(),
             nics,
             fast_path: None,
@@ -305,12 +307,12 @@ impl AdminSource for Sources {
         })??)
     }
 
-    fn latency(&self, reset: bool) -> Result<LatencyReport, Unavailable> {
-        let after = if reset { AfterReading::Reset } else { AfterReading::Keep };
-        let query_worker = |worker| send_query(worker, |response| Query::Latency(after, response));
-        let summaries =
-            self.workers_of(0).iter().map(query_worker).collect::<Result<Vec<_>, _>>()?;
-        Ok(latency::report(&summaries, &self.cores, self.clock.clone().now_us()))
+    fn latency(&self, period: LatencyPeriod) -> Result<LatencyReport, Unavailable> {
+        self.last_reset.report(period, &self.cores, || {
+            let workers = self.workers_of(0).iter();
+            let totals = workers.map(|worker| send_query(worker, Query::Latency));
+            Ok((totals.collect::<Result<_, _>>()?, self.clock.clone().now_us()))
+        })
     }
 
     fn reload_keys(&self, force: bool) -> Result<KeyNames, RequestError> {

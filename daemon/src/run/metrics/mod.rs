@@ -16,7 +16,7 @@ use std::{
     time::Duration,
 };
 
-use admin::{AdminSource, LatencyReport, Status, Unavailable};
+use admin::{AdminSource, LatencyPeriod, LatencyReport, Status, Unavailable};
 use anyhow::Context;
 use axum::{
     Json, Router,
@@ -125,7 +125,8 @@ impl Metrics {
 impl<S: AdminSource> Node<S> {
     /// Queries the node and updates the totals for the time in which it was primary.
     fn poll(&self) -> Result<(Status, LatencyReport), Unavailable> {
-        let (mut status, latency) = (self.source.status()?, self.source.latency(false)?);
+        let mut status = self.source.status()?;
+        let latency = self.source.latency(LatencyPeriod::SinceStart)?;
         self.served.lock().unwrap_or_else(PoisonError::into_inner).count(&mut status);
         Ok((status, latency))
     }

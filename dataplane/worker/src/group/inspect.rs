@@ -14,9 +14,9 @@ use crate::io::{Io, Ports};
 use crate::mailbox::earliest;
 use crate::nic::Nic;
 use crate::query::{
-    AfterReading, CONNECTIONS_PER_CHUNK, ConnectionsChunk, LatencySummary, ListCursor,
-    ListedConnection, Query, RemovedSummary, ServiceSummary, SessionSummary, ShardSummary, Summary,
-    TrafficSample, Unanswered,
+    CONNECTIONS_PER_CHUNK, ConnectionsChunk, LatencySummary, ListCursor, ListedConnection, Query,
+    RemovedSummary, ServiceSummary, SessionSummary, ShardSummary, Summary, TrafficSample,
+    Unanswered,
 };
 use crate::replica::shards::{Shards, Slot};
 use crate::replica::{Fault, apply_log};
@@ -71,8 +71,14 @@ impl<N: Nic> Group<N> {
                     self.replica.ledger.set_node_addresses(&addresses);
                     let _gone = reply_to.try_send(());
                 }
-                Query::Latency(after, reply_to) => {
-                    drop(reply_to.try_send(Self::read_latency(after, now_us, io)))
+                Query::Latency(reply_to) => {
+                    let latency = io.recorder.latency().clone();
+                    let untimed_packets = io.counters.offloaded;
+                    drop(reply_to.try_send(LatencySummary {
+                        worker: io.index,
+                        latency,
+                        untimed_packets,
+                    }))
                 }
                 Query::Backend(command, reply_to) => {
                     let accepted = self.replica.queue_command(command);
@@ -137,16 +143,6 @@ impl<N: Nic> Group<N> {
 
         let pools = self.shards().take(1).flat_map(|shard| shard.pools().backends());
         TrafficSample { syns, backends: pools.map(Iterator::collect).collect() }
-    }
-
-    fn read_latency(after: AfterReading, now_us: u64, io: &mut Io<N>) -> LatencySummary {
-        let (latency, since_us) = (io.recorder.latency().clone(), io.recorder.since_us());
-        let untimed_packets = io.counters.offloaded - io.recorder.offloaded_before;
-        if after == AfterReading::Reset {
-            io.recorder.reset(now_us);
-            io.recorder.offloaded_before = io.counters.offloaded;
-        }
-        LatencySummary { worker: io.index, since_us, latency, untimed_packets }
     }
 
     /// Adds the next shards to a summary, and sends it if it is complete.

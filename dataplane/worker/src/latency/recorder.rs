@@ -20,7 +20,6 @@ const MIN_STALL_US: u64 = 1_000;
 #[derive(Debug)]
 pub(crate) struct Recorder {
     latency: Latency,
-    since_us: u64,
     /// When the current poll began, and when its packets were ready for transmission.
     began_ns: u64,
     ready_ns: u64,
@@ -28,8 +27,6 @@ pub(crate) struct Recorder {
     segments: u64,
     /// The total number of forwarded packets that have been recorded.
     forwarded: u64,
-    /// The number of packets that the kernel had forwarded at the last reset.
-    pub offloaded_before: u64,
     to_nic: Runs,
     logs: Box<[LogState]>,
 }
@@ -52,12 +49,10 @@ impl Recorder {
         };
         Recorder {
             latency: Latency::default(),
-            since_us: 0,
             began_ns: 0,
             ready_ns: 0,
             segments: 0,
             forwarded: 0,
-            offloaded_before: 0,
             to_nic: Runs::new(MAX_RUNS),
             logs: (0..groups).map(log).collect(),
         }
@@ -65,16 +60,6 @@ impl Recorder {
 
     pub fn latency(&self) -> &Latency {
         &self.latency
-    }
-
-    pub fn since_us(&self) -> u64 {
-        self.since_us
-    }
-
-    /// Clears the histograms. Packets and batches still in flight are recorded when they complete.
-    pub fn reset(&mut self, now_us: u64) {
-        self.latency.reset();
-        self.since_us = now_us;
     }
 
     /// Marks the start of a poll, before anything is received.

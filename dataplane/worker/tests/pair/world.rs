@@ -16,7 +16,7 @@ use hw_profiles::{Idle, IdleStrategy};
 use replication::Protection;
 use worker::checks::Findings;
 use worker::latency::Latency;
-use worker::query::{AfterReading, ShardSummary, Summary};
+use worker::query::{ShardSummary, Summary};
 use worker::{
     AddressConfig, At, ConfirmLimits, Counters, Event, Ingress, MemoryNic, NetworkConfig, Query,
     Shares, WakingSender, Wire, Worker, WorkerConfig, Workers, build,
@@ -604,8 +604,7 @@ impl World {
     /// Returns a node's latency histograms, merged across its workers.
     pub fn latency(&mut self, node: usize) -> Latency {
         let mut sum = Latency::default();
-        let query = |response| Query::Latency(AfterReading::Keep, response);
-        self.query(node, query).iter().for_each(|worker| sum.add(&worker.latency));
+        self.query(node, Query::Latency).iter().for_each(|worker| sum.add(&worker.latency));
         sum
     }
 
