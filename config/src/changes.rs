@@ -2,15 +2,11 @@
 //!
 //! `docs/configuration.md` takes its "change" column from [`KEYS`].
 
-use std::{
-    collections::{BTreeSet, HashSet},
-    fmt,
-    net::IpAddr,
-};
+use std::{collections::HashSet, fmt, net::IpAddr};
 
 use hw_profiles::Attach;
 
-use super::{IngressSettings, NodeConfig, Raft, Rule, error::printable};
+use super::{IngressSettings, NodeConfig, Raft, Rule, edits, error::printable};
 use Effect::{Reload, Restart, Stop, Switchover};
 
 /// What it takes to change a key, in ascending order of disruption.
@@ -307,7 +303,9 @@ pub fn declaration(key: &str) -> Option<&'static (&'static str, Effect, Differs)
 /// Returns the keys in which `new` differs from `old`.
 pub fn between(old: &NodeConfig, new: &NodeConfig) -> Vec<Change> {
     let lines = [own_lines(old, new), own_lines(new, old)].concat();
-    let edited: BTreeSet<_> = lines.into_iter().map(key_of).collect();
+    let mut edited = edits::reordered_lists(old, new);
+    edited.extend(lines.into_iter().map(key_of));
+
     let mut changes = Vec::new();
     for (path, effect, _) in KEYS.iter().filter(|(.., differs)| differs(old, new)) {
         let is_own =
@@ -331,27 +329,13 @@ fn is_table(path: &str) -> bool {
     !path.contains('.') || path.strip_prefix("cluster.").is_some_and(|it| tables.contains(&it))
 }
 
-/// Returns a diff of the lines under `[cluster]` that cause `changes`.
-pub fn edits(old: &NodeConfig, new: &NodeConfig, changes: &[Change]) -> String {
-    let keys: BTreeSet<_> = changes
-        .iter()
-        .map(|change| &change.key)
-        .filter(|key| key.starts_with("cluster.") && *key != "cluster.secret")
-        .collect();
-    let [old, new] = [own_lines(old, new), own_lines(new, old)].map(|mut lines| {
-        lines.retain(|line| keys.contains(&key_of(line)));
-        lines.join("\n")
-    });
-    controlplane::manifest::difference(&old, &new)
-}
-
 /// Returns the lines that only the file of `config` has.
 fn own_lines<'a>(config: &'a NodeConfig, other: &NodeConfig) -> Vec<&'a str> {
     let others: HashSet<_> = other.source.lines().collect();
     config.source.lines().filter(|line| !others.contains(line)).collect()
 }
 
-fn key_of(line: &str) -> String {
+pub(crate) fn key_of(line: &str) -> String {
     let key = line.split(" = ").next().unwrap_or(line);
     // The elements of a list of values are one key.
     printable(

@@ -10,6 +10,7 @@ mod checker;
 mod cluster;
 pub mod conflicts;
 mod counts;
+pub mod edits;
 mod error;
 mod hints;
 pub mod local;
@@ -333,11 +334,21 @@ pub fn parse(
     path: &Path,
     warnings: &mut Vec<String>,
 ) -> Result<NodeConfig, ConfigError> {
+    parse_replacement(text, path, path, warnings)
+}
+
+/// Parses the file at `path` as if it had replaced the one at `installed`, which determines its relative paths.
+pub fn parse_replacement(
+    text: &str,
+    path: &Path,
+    installed: &Path,
+    warnings: &mut Vec<String>,
+) -> Result<NodeConfig, ConfigError> {
     let (mut file, lines) = deserialize::<schema::NodeFile>(text, path)?;
     let invalid = |problems| ConfigError::invalid(path, &lines, problems);
     counts::validate(&file).map_err(invalid)?;
     let host = node::host::expand(&mut file).map_err(invalid)?;
-    let base = path.parent().unwrap_or(Path::new(""));
+    let base = installed.parent().unwrap_or(Path::new(""));
     let mut profiles = Profiles::load(&file.node, base).map_err(invalid)?;
     if host.is_some() {
         node::host::lift_send_limit(&mut profiles.lan);
@@ -348,10 +359,11 @@ pub fn parse(
         .chain(counts::reload_warning(&config.cluster));
     warnings.extend(found.map(|warning| format!("{}: {warning}", path.display())));
     let nonfatal = config.nonfatal.into_iter().map(|problem| problem.located(&lines)).collect();
-    Ok(NodeConfig { nonfatal, source: Source::new(path, text), ..config })
+    Ok(NodeConfig { nonfatal, source: Source::new(installed, text), ..config })
 }
 
-fn read_file(path: &Path) -> Result<String, ConfigError> {
+/// Reads the text of a configuration file.
+pub fn read_file(path: &Path) -> Result<String, ConfigError> {
     strict_toml::read_text(path).map_err(|error| match error.downcast::<EncodingError>() {
         Ok(error) => ConfigError::Encoding { path: path.into(), error },
         Err(source) if source.kind() == io::ErrorKind::FileTooLarge => {

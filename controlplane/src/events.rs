@@ -126,8 +126,8 @@ pub enum Event {
     /// A peer runs a release before 0.7.0. This node ignores it, and does not start serving while it runs. Action:
     /// Upgrade all nodes to 0.7.0 first, or stop all nodes and then start them with this release.
     OutdatedPeer { peer: NodeName },
-    /// The reloaded services, pools and limits took effect.
-    Reloaded,
+    /// The reloaded services, pools and limits took effect. The text lists up to ten changes.
+    Reloaded { summary: String },
     /// A configuration change was abandoned, and the previous configuration remains in effect. Action: Fix the logged
     /// cause, then reload this node.
     ReloadFailed { reason: String },
@@ -330,8 +330,7 @@ table! {
         "{peer} runs another release (log version {theirs}, local {ours}): the nodes can switch over, but are not in \
          sync until both run the same release; continue to restart one node at a time";
     OutdatedPeer { peer } => "outdated_peer", Error, "{}", MessageError::Outdated(*peer);
-    Reloaded => "reloaded", Info,
-        "applied the reloaded services, pools and limits";
+    Reloaded { summary } => "reloaded", Info, "applied the new configuration: {summary}";
     ReloadFailed { reason } => "reload_failed", Error,
         "cannot apply the new configuration: {reason}; the previous one remains in effect";
     ReloadRefused { reason } => "reload_refused", Warning, "the reload failed: {reason}";

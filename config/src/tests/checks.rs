@@ -249,8 +249,13 @@ fn credentials_are_compared_but_never_printed() {
         assert_ne!(old.manifest().digest(), new.manifest().digest());
         assert_ne!(old.printable_manifest(), new.printable_manifest());
 
-        let edits = crate::changes::edits(&old, &new, &crate::changes::between(&old, &new));
-        for text in [edits, old.printable_manifest(), format!("{old:?}")] {
+        let edits = crate::edits::of(&old, &new, &crate::changes::between(&old, &new));
+        for text in [
+            crate::edits::diff(&edits),
+            crate::edits::summary(&edits),
+            old.printable_manifest(),
+            format!("{old:?}"),
+        ] {
             assert!(text.contains("(hidden") && !text.contains("hunter"), "{text}");
         }
     }

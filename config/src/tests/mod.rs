@@ -1,5 +1,6 @@
 mod checks;
 mod direct;
+mod edits;
 mod groups;
 mod last_release;
 mod learners;

@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use http_body_util::{BodyExt, Empty, Limited};
+use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::{Bytes, Incoming};
 use hyper::client::conn::http1;
 use hyper::{Method, Response};
@@ -24,7 +24,9 @@ use super::error::{ApiError, ErrorCode};
 use super::latency::LatencyReport;
 use super::restart;
 use super::sticky::{StickyCleared, StickyFilter, StickyPage};
-use super::types::{BackendCommand, EventRecord, KeyNames, ReloadPreview, ReloadReport, Status};
+use super::types::{
+    BackendCommand, Candidate, EventRecord, KeyNames, ReloadPreview, ReloadReport, Status,
+};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for a reload, during which the node reads all of its files.
@@ -181,15 +183,14 @@ impl AdminClient {
     }
 
     /// Makes the node reload its configuration and files. With `force`, an outdated file counts as a new edit.
+    /// With `digest`, nothing happens unless that is the BLAKE3 hash of the file's text.
     ///
     /// # Errors
     /// See [`AdminError`]. Fails with status 409 if the configuration or the files are invalid.
-    pub fn reload(&self, force: bool) -> Result<ReloadReport, AdminError> {
-        self.request_with_timeout(
-            RELOAD_TIMEOUT,
-            Method::POST,
-            &format!("/v1/reload?force={force}"),
-        )
+    pub fn reload(&self, force: bool, digest: Option<&str>) -> Result<ReloadReport, AdminError> {
+        let digest = digest.map(|digest| format!("&digest={}", percent_encoded(digest)));
+        let path = format!("/v1/reload?force={force}{}", digest.unwrap_or_default());
+        self.request_with_timeout(RELOAD_TIMEOUT, Method::POST, &path)
     }
 
     /// Returns what a reload would do, without changing anything.
@@ -198,6 +199,12 @@ impl AdminClient {
     /// See [`AdminError`]. Fails with status 409 if the configuration or the files are invalid.
     pub fn preview_reload(&self) -> Result<ReloadPreview, AdminError> {
         self.request_with_timeout(RELOAD_TIMEOUT, Method::GET, "/v1/reload/preview")
+    }
+
+    /// Like [`Self::preview_reload`], as if `candidate` had replaced the node's file.
+    pub fn preview_candidate(&self, candidate: &Candidate) -> Result<ReloadPreview, AdminError> {
+        let path = format!("/v1/reload/preview?name={}", percent_encoded(&candidate.name));
+        self.request_with_body(RELOAD_TIMEOUT, Method::POST, &path, &candidate.text)
     }
 
     /// Captures packets and passes the pcapng file to `on_chunk` in chunks. While the capture is idle, the callback
@@ -218,7 +225,7 @@ impl AdminClient {
             packets.unwrap_or_default()
         );
         restart::around(&self.socket, || self.runtime())?.block_on(async {
-            let response = timeout(TIMEOUT, self.send(Method::GET, &path)).await;
+            let response = timeout(TIMEOUT, self.send(Method::GET, &path, "")).await;
             let timed_out = |_| AdminError::Timeout(self.socket.clone());
             let mut body = response.map_err(timed_out)??.into_body();
             loop {
@@ -252,8 +259,19 @@ impl AdminClient {
         method: Method,
         path: &str,
     ) -> Result<T, AdminError> {
+        self.request_with_body(limit, method, path, "")
+    }
+
+    fn request_with_body<T: DeserializeOwned>(
+        &self,
+        limit: Duration,
+        method: Method,
+        path: &str,
+        body: &str,
+    ) -> Result<T, AdminError> {
         let body = restart::around(&self.socket, || {
-            let fetch = async { self.read_body(self.send(method.clone(), path).await?).await };
+            let fetch =
+                async { self.read_body(self.send(method.clone(), path, body).await?).await };
             let response = self.runtime()?.block_on(async { timeout(limit, fetch).await });
             response.map_err(|_| AdminError::Timeout(self.socket.clone()))?
         })?;
@@ -268,7 +286,12 @@ impl AdminClient {
     }
 
     /// Sends a request and returns the response, with its body unread, if the status indicates success.
-    async fn send(&self, method: Method, path: &str) -> Result<Response<Incoming>, AdminError> {
+    async fn send(
+        &self,
+        method: Method,
+        path: &str,
+        body: &str,
+    ) -> Result<Response<Incoming>, AdminError> {
         let stream =
             UnixStream::connect(&self.socket).await.map_err(|error| self.connect_error(&error))?;
         let handshake = http1::handshake(TokioIo::new(stream)).await;
@@ -278,7 +301,7 @@ impl AdminClient {
             .method(method)
             .uri(path)
             .header(hyper::header::HOST, "holdfast")
-            .body(Empty::<Bytes>::new())
+            .body(Full::<Bytes>::from(body.to_owned()))
             .map_err(|error| self.protocol_error(error))?;
         let response =
             sender.send_request(request).await.map_err(|error| self.protocol_error(error))?;
@@ -288,7 +311,9 @@ impl AdminClient {
         }
         let body = self.read_body(response).await?;
         let ApiError { error: message, column, code, peer } = serde_json::from_slice(&body)
-            .map_err(|_| self.protocol_error(format!("HTTP {status}")))?;
+            .map_err(|_| {
+                self.protocol_error(format!("HTTP {status}; use the same release as the node"))
+            })?;
         Err(AdminError::Refused { status: status.as_u16(), message, column, code, peer })
     }
 

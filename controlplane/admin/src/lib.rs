@@ -31,7 +31,7 @@ pub use server::{AdminSource, RequestError, Unavailable, router, serve};
 pub use socket::{AdminSocket, BindError};
 pub use sticky::{StickyCleared, StickyFilter, StickyPage, StickyRow};
 pub use types::{
-    BackendCommand, BackendHealth, BackendStatus, BondMemberStatus, CertificateStatus,
+    BackendCommand, BackendHealth, BackendStatus, BondMemberStatus, Candidate, CertificateStatus,
     ClientTrustStatus, ConnectionCounts, Counters, EtcdStatus, EventRecord, FastPathStatus,
     GroupStatus, KeyChange, KeyNames, LinkStatus, MemoryStatus, NetworkStatus, OverloadStatus,
     PoolStatus, PortStatus, RegisterStatus, ReloadMismatch, ReloadPreview, ReloadReport,

@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::{FromRequestParts, Query, State};
+use axum::extract::{DefaultBodyLimit, FromRequestParts, Query, State};
 use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::http::request::Parts;
@@ -27,11 +27,16 @@ use super::filter::Filter;
 use super::latency::{LatencyPeriod, LatencyReport};
 use super::socket::{AdminSocket, Listener};
 use super::sticky::{StickyCleared, StickyFilter, StickyPage};
-use super::types::{BackendCommand, EventRecord, KeyNames, ReloadPreview, ReloadReport, Status};
+use super::types::{
+    BackendCommand, Candidate, EventRecord, KeyNames, ReloadPreview, ReloadReport, Status,
+};
 
 /// Default number of rows or events in a response.
 const DEFAULT_LIMIT: usize = 1_000;
 const MAX_LIMIT: usize = 1_000_000;
+
+/// A file of the maximum size can grow when it is converted to UTF-8.
+const MAX_CANDIDATE_BYTES: usize = 8 << 20;
 
 /// Time allowed for in-flight responses during shutdown.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(1);
@@ -105,17 +110,17 @@ pub trait AdminSource: Send + Sync + 'static {
     fn reload_keys(&self, force: bool) -> Result<KeyNames, RequestError>;
 
     /// Reloads the configuration and files. They take effect once all nodes in service have loaded the same content.
-    /// With `force`, an outdated file counts as a new edit.
+    /// With `force`, an outdated file counts as a new edit. With `digest`, nothing happens unless it is the file's.
     ///
     /// # Errors
     /// Fails if the files are invalid, a setting cannot be changed at run time, or a poll loop is unresponsive.
-    fn reload(&self, force: bool) -> Result<ReloadReport, RequestError>;
+    fn reload(&self, force: bool, digest: Option<&str>) -> Result<ReloadReport, RequestError>;
 
-    /// Reads the configuration and files, and reports what [`Self::reload`] would do.
+    /// Reads the configuration, or else takes `candidate`, and reports what [`Self::reload`] would do.
     ///
     /// # Errors
     /// Fails if the files are invalid or a poll loop is unresponsive.
-    fn preview_reload(&self) -> Result<ReloadPreview, RequestError>;
+    fn preview_reload(&self, candidate: Option<Candidate>) -> Result<ReloadPreview, RequestError>;
 
     /// Applies an operator's backend command to all shards. Returns the command with the effective weight.
     ///
@@ -186,9 +191,21 @@ struct EventsQuery {
 }
 
 #[derive(Debug, Deserialize)]
+struct ForceQuery {
+    #[serde(default)]
+    force: bool,
+}
+
+#[derive(Debug, Deserialize)]
 struct ReloadQuery {
     #[serde(default)]
     force: bool,
+    digest: Option<String>,
+}
+
+#[derive(Debug, Deserialize)]
+struct CandidateQuery {
+    name: Option<String>,
 }
 
 /// Like [`Query`], but rejects invalid parameters with an [`ApiError`].
@@ -244,6 +261,8 @@ pub fn router<S: AdminSource>(source: Arc<S>) -> Router {
         .route("/v1/keys/reload", post(reload_keys::<S>))
         .route("/v1/reload", post(reload::<S>))
         .route("/v1/reload/preview", get(preview_reload::<S>))
+        .route("/v1/reload/preview", post(preview_candidate::<S>))
+        .layer(DefaultBodyLimit::max(MAX_CANDIDATE_BYTES))
         .fallback(not_found)
         .with_state(source)
 }
@@ -334,7 +353,7 @@ async fn switchover<S: AdminSource>(
 /// skips the check that the peers can still communicate with this node).
 async fn reload_keys<S: AdminSource>(
     State(source): State<Arc<S>>,
-    ApiQuery(query): ApiQuery<ReloadQuery>,
+    ApiQuery(query): ApiQuery<ForceQuery>,
 ) -> Response {
     respond(move || source.reload_keys(query.force)).await
 }
@@ -342,18 +361,31 @@ async fn reload_keys<S: AdminSource>(
 /// Rereads the configuration. Returns its [`outcome`](reloading.md#the-three-outcomes) so far,
 /// `holds` (whether it is in effect), `changes` (a diff), `waits_for` (nodes that
 /// have not reloaded), `differs` (nodes that loaded something else), `configuration` (its identifier in the
-/// status), and any `keys`, `applied`, `outdated` and `warnings`. Parameters: `force` (as for `holdfast reload`).
+/// status), and any `keys`, `applied`, `outdated` and `warnings`. Parameters: `force` (as for `holdfast reload`),
+/// `digest` (the BLAKE3 hash that the text of the file must have; optional).
 async fn reload<S: AdminSource>(
     State(source): State<Arc<S>>,
     ApiQuery(query): ApiQuery<ReloadQuery>,
 ) -> Response {
-    respond(move || source.reload(query.force)).await
+    respond(move || source.reload(query.force, query.digest.as_deref())).await
 }
 
-/// Reports what a reload would do. Returns `keys` (each with its `key`, `effect` and `description`), `has_new_files`,
+/// Reports what a reload would do. Returns `keys` (each with its `key`, `effect`, `description`, [`edit`, `old` and
+/// `new`](reloading.md#what-the-preview-shows)), `has_new_files`, `renewed`, `has_new_keys`,
 /// `outcome`, `refusal` (why the file would be refused, or null) and `warnings`.
 async fn preview_reload<S: AdminSource>(State(source): State<Arc<S>>) -> Response {
-    respond(move || source.preview_reload()).await
+    respond(move || source.preview_reload(None)).await
+}
+
+/// Does the same for the configuration in the request's body, as if it had replaced the node's file. Parameters: `name`
+/// (of the file, for messages; optional).
+async fn preview_candidate<S: AdminSource>(
+    State(source): State<Arc<S>>,
+    ApiQuery(query): ApiQuery<CandidateQuery>,
+    text: String,
+) -> Response {
+    let name = query.name.unwrap_or_else(|| "candidate".into());
+    respond(move || source.preview_reload(Some(Candidate { name, text }))).await
 }
 
 /// Sets a backend's weight. Returns the command with the effective weight, and lists any groups that were not reached
@@ -405,7 +437,7 @@ async fn undrain<S: AdminSource>(State(source): State<Arc<S>>) -> Response {
 /// declares that the other machines are down).
 async fn promote<S: AdminSource>(
     State(source): State<Arc<S>>,
-    ApiQuery(query): ApiQuery<ReloadQuery>,
+    ApiQuery(query): ApiQuery<ForceQuery>,
 ) -> Response {
     if !query.force {
         let message = "cannot promote this node without force=true; first make sure that the other machines are down";

@@ -553,6 +553,12 @@ pub struct ReloadPreview {
     pub refusal: Option<String>,
     /// Whether the files of the `http` services have changed.
     pub has_new_files: bool,
+    /// The services whose certificates would be replaced.
+    #[serde(default)]
+    pub renewed: Vec<String>,
+    /// Whether the key file has changed.
+    #[serde(default)]
+    pub has_new_keys: bool,
     pub warnings: Vec<String>,
 }
 
@@ -564,6 +570,22 @@ pub struct KeyChange {
     pub effect: String,
     /// The effect on connections, in words.
     pub description: String,
+    /// `added`, `removed`, `changed`, `reordered`, or `indirect` if another key or file causes the change.
+    #[serde(default)]
+    pub edit: String,
+    /// The values in the syntax of the file, without credentials. A missing key has its default, if that is known.
+    pub old: Option<String>,
+    pub new: Option<String>,
+    /// The edit and its values, in words.
+    pub edit_description: Option<String>,
+}
+
+/// A configuration file that is not installed yet.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Candidate {
+    /// The name of the file in messages.
+    pub name: String,
+    pub text: String,
 }
 
 /// How the configuration loaded by another node differs from this node's.

@@ -59,11 +59,14 @@ impl AdminSource for Source {
         Ok(LatencyReport { since_us: u64::from(reset), ..LatencyReport::default() })
     }
 
-    fn preview_reload(&self) -> Result<admin::ReloadPreview, RequestError> {
+    fn preview_reload(
+        &self,
+        _candidate: Option<admin::Candidate>,
+    ) -> Result<admin::ReloadPreview, RequestError> {
         Ok(admin::ReloadPreview::default())
     }
 
-    fn reload(&self, _force: bool) -> Result<ReloadReport, RequestError> {
+    fn reload(&self, _force: bool, _digest: Option<&str>) -> Result<ReloadReport, RequestError> {
         Ok(ReloadReport { waits_for: vec!["b".into()], ..ReloadReport::default() })
     }
 
@@ -273,7 +276,7 @@ fn key_reload_needs_force_if_it_would_split_the_cluster() {
             other => panic!("{other:?}"),
         }
         assert_eq!(client.reload_keys(true).unwrap().keys, ["0badcafe"]);
-        assert_eq!(client.reload(false).unwrap().waits_for, ["b"]);
+        assert_eq!(client.reload(false, None).unwrap().waits_for, ["b"]);
     });
 }
 

@@ -134,7 +134,7 @@ impl<R: Register> Member<R> {
         self.peers.change_manifests(offer);
         (self.settings, self.dirty) = (offer.number(), true);
         self.peers.expedite_heartbeat(now_us);
-        self.events.push(now_us, Event::Reloaded);
+        self.events.push(now_us, Event::Reloaded { summary: offer.summary.clone() });
     }
 
     /// Returns the number of a configuration to which a conversion has failed in a way that is likely to recur, and why.

@@ -36,6 +36,8 @@ pub struct Offer {
     pub needs_restart: bool,
     /// Why the offer cannot take effect. It is then only shown in the status.
     pub refusal: Option<String>,
+    /// Describes the change, for the event that reports it.
+    pub summary: String,
 }
 
 impl Offer {
@@ -49,6 +51,7 @@ impl Offer {
             needs_switchover: false,
             needs_restart: false,
             refusal: None,
+            summary: String::new(),
         }
     }
 

@@ -293,12 +293,12 @@ impl Certificates {
         })
     }
 
-    fn add(
-        &self,
-        services: TlsServices,
-        keep: impl FnOnce(&mut VecDeque<TlsServices>, TlsServices),
-    ) -> Result<Vec<String>, String> {
-        let mut state = self.lock();
+    /// Returns the result that [`Self::offer`] would have.
+    pub fn preview(&self, services: &TlsServices) -> Result<Vec<String>, String> {
+        Self::renewals(&self.lock(), services)
+    }
+
+    fn renewals(state: &State, services: &TlsServices) -> Result<Vec<String>, String> {
         let is_new = |(_, new): &(_, &CertificateInfo)| {
             state.installed.certificates().all(|(_, old)| old.fingerprint != new.fingerprint)
         };
@@ -312,7 +312,16 @@ impl Certificates {
             let pair = state.installed.0.get(*name).zip(services.0.get(*name));
             pair.is_some_and(|(old, new)| old.0 == new.0 && !old.1.is_equivalent(&new.1))
         };
-        let renewed = state.active.keys().filter(is_renewed).cloned().collect();
+        Ok(state.active.keys().filter(is_renewed).cloned().collect())
+    }
+
+    fn add(
+        &self,
+        services: TlsServices,
+        keep: impl FnOnce(&mut VecDeque<TlsServices>, TlsServices),
+    ) -> Result<Vec<String>, String> {
+        let mut state = self.lock();
+        let renewed = Self::renewals(&state, &services)?;
         for (name, service) in &services.0 {
             if state.active.get(name) == Some(&service.0) {
                 state.installed.0.insert(name.clone(), service.clone());

@@ -145,12 +145,14 @@ pub struct UpgradeCheckArgs {
 /// service have loaded the same version, so update the files and run this command on every node. For some keys, such as
 /// VIPs and limits, the nodes then restart by themselves and switch over. The node also applies the log level and
 /// rereads its key file and certificates, even if the configuration is refused. With -c, a witness can be reloaded too.
+/// A node reads only the file that it was started with, so the command fails if -c names a file that differs.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   holdfast reload
-  holdfast reload --dry-run        list the changed keys and their effect on connections
-  holdfast reload --wait           also wait for the other nodes to load the file
+  holdfast reload --dry-run                list the changed keys, their values and their effect
+  holdfast reload --dry-run -c new.toml    do that for a file that is not installed yet
+  holdfast reload --wait                   also wait for the other nodes to load the file
   holdfast reload --json | jq .holds
 
 Exits with 0 if the file is in effect, or waits only for a running peer to load it too. Exits with 1
@@ -160,7 +162,8 @@ pub struct ReloadArgs {
     pub node: NodeArgs,
     #[command(flatten)]
     pub wait: WaitArgs,
-    /// List the changed keys and their effect on connections, without changing anything
+    /// List the changed keys, their values and their effect on connections, without changing anything. With -c, preview
+    /// that file as if it had replaced the node's own
     #[arg(long, conflicts_with_all = ["wait", "force"])]
     pub dry_run: bool,
     /// Treat the file as the newest edit, and do not wait for nodes that are down. A node that refuses all client

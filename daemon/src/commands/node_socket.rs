@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeSet,
-    fs,
+    env, fs,
     os::unix::{fs::FileTypeExt, net::UnixStream},
     path::{Path, PathBuf},
 };
@@ -40,6 +40,24 @@ pub fn for_node(args: &NodeArgs) -> Result<PathBuf, Failure> {
             configured => started_with(file, Path::new(DIRECTORY)).map_or(configured, Ok),
         },
         None => choose(&args.socket),
+    }
+}
+
+/// Returns the socket of the node on which to preview a file, which may be invalid or name another socket.
+///
+/// # Errors
+/// Fails like [`choose`].
+pub fn for_candidate(args: &NodeArgs) -> Result<PathBuf, Failure> {
+    // As for any other command, the file takes precedence over the environment.
+    let inherited = env::var_os("HOLDFAST_SOCKET").map(PathBuf::from);
+    let is_explicit = args.socket.socket.is_some() && args.socket.socket != inherited;
+    // A pipe can be read only once.
+    let is_usable = !is_explicit && args.config.as_deref().is_some_and(Path::is_file);
+
+    match is_usable.then(|| for_node(args)) {
+        Some(Ok(socket)) if is_alive(&socket) => Ok(socket),
+        Some(Ok(socket)) => choose(&args.socket).or(Ok(socket)),
+        _ => choose(&args.socket),
     }
 }
 

@@ -19,7 +19,9 @@ use crate::{
     cli::WitnessArgs,
     exit::Failure,
     output::{self, warnings},
-    run::{Logging, ReloadParts, Signals, incarnation, install_log, register, supervisor},
+    run::{
+        Logging, ReloadParts, Signals, incarnation, install_log, register, supervisor, text_digest,
+    },
 };
 
 /// Interval between checks for a reload request, and for whether the voter thread has exited.
@@ -73,7 +75,9 @@ fn apply_file(
     addresses: &Addresses,
 ) -> ReloadParts {
     let mut parts = ReloadParts::default();
-    match witness::load(file) {
+    let text = config::read_file(file);
+    parts.digest = text.as_deref().ok().map(text_digest);
+    match text.and_then(|text| witness::parse(&text, file)) {
         Ok(new) => {
             log.change_level(&new.log, &mut parts);
 
@@ -107,7 +111,8 @@ fn socket_path(config: &WitnessConfig) -> io::Result<(File, PathBuf)> {
 /// # Errors
 /// Fails if the file is invalid, if the witness does not respond, or if it cannot apply a change.
 pub fn reload(file: &Path) -> anyhow::Result<ExitCode> {
-    let config = witness::load(file).context("invalid configuration")?;
+    let text = config::read_file(file)?;
+    let config = witness::parse(&text, file).context("invalid configuration")?;
     let request = || -> anyhow::Result<ReloadParts> {
         let (_directory, path) = socket_path(&config)?;
         let (mut stream, mut response) = (UnixStream::connect(path)?, Vec::new());
@@ -123,6 +128,12 @@ pub fn reload(file: &Path) -> anyhow::Result<ExitCode> {
     })?;
     if let Some(error) = parts.error() {
         bail!(error);
+    }
+    if parts.digest.is_some_and(|digest| digest != text_digest(&text)) {
+        bail!(
+            "the witness has reloaded its own file, which differs from {}; copy it there, and reload again",
+            file.display()
+        );
     }
     warnings::print(&parts.warnings);
     let text =

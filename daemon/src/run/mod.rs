@@ -78,7 +78,7 @@ use ports::{OpenPort, Ports};
 pub use process::{Signals, incarnation, random_bytes};
 use register::RegisterThread;
 use reload::ConfigStore;
-pub use reload::ReloadParts;
+pub use reload::{ReloadParts, text_digest};
 use restart::{Choice, Start};
 
 /// How long the last node of a cluster tries to record its stop in the register.
@@ -292,7 +292,7 @@ fn load_tls(config: &NodeConfig, retired: &[String]) -> anyhow::Result<TlsServic
 
 /// Performs the equivalent of `holdfast reload` and logs the result.
 fn reload(running: &NodeConfig) {
-    match AdminClient::new(&running.admin_socket).reload(false) {
+    match AdminClient::new(&running.admin_socket).reload(false, None) {
         Ok(report)
             if !matches!(report.outcome, Outcome::Blocked(_)) && report.differs.is_empty() =>
         {

@@ -10,7 +10,7 @@ use admin::RequestError;
 use config::{
     NodeConfig,
     changes::{self, Effect},
-    content_loader, content_manifest,
+    content_loader, content_manifest, edits,
 };
 use controlplane::{Action, History, PeerConfig, Target};
 use crossbeam::channel::{Receiver, RecvTimeoutError};
@@ -142,9 +142,13 @@ impl Executor {
 }
 
 pub fn log_restart(running: &NodeConfig, next: &NodeConfig) {
-    let changes = changes::between(running, next);
-    let keys: Vec<_> = changes.iter().map(|change| change.key.as_str()).take(10).collect();
-    info!(keys = keys.join(","), "restarting with the cluster's configuration");
+    let edits = edits::of(running, next, &changes::between(running, next));
+    let keys: Vec<_> = edits.iter().map(|edit| edit.key.as_str()).take(10).collect();
+    info!(
+        keys = keys.join(","),
+        changes = edits::summary(&edits),
+        "restarting with the cluster's configuration"
+    );
 }
 
 pub fn load_files(config: NodeConfig, retired: Vec<String>) -> Result<(Next, Content), String> {

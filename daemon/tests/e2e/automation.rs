@@ -145,6 +145,10 @@ fn reload_reports_each_part_and_all_nodes_show_its_failure() {
             .unwrap()
     };
     assert_eq!(reload_witness().stdout, b"no changes\n");
+    lab.sh("cd $LAB_DIR; sed '$a # edited' w.toml >other.toml");
+    let mut other = Command::new(holdfast_path());
+    let other = other.args(["reload", "-c"]).arg(lab.file("other.toml")).output().unwrap();
+    assert_eq!(other.status.code(), Some(1), "{other:?}");
     for (script, reason) in
         [(r#"s/^name = "lab"/name = "new"/"#, "cluster.name"), ("s/^voters/votrs/", "votrs")]
     {

@@ -103,7 +103,7 @@ pub fn reload(lab: &Lab, node: &str, arguments: &[&str]) -> (bool, String) {
 
 /// Reloads a node through its API, which does not wait for the restarts.
 fn begin_reload(lab: &Lab, node: &str) {
-    admin::AdminClient::new(&lab.file(&format!("{node}.sock"))).reload(false).unwrap();
+    admin::AdminClient::new(&lab.file(&format!("{node}.sock"))).reload(false, None).unwrap();
 }
 
 /// Waits until every node runs its own file and is in sync.

@@ -40,6 +40,44 @@ fn assert_download((curl, path): (Client, PathBuf), byte: u8) {
 }
 
 #[test]
+fn candidate_is_previewed_but_not_reloaded() {
+    let lab = Lab::up().with_slow_detection();
+    lab.run(&["start"]);
+    let own = std::fs::read_to_string(lab.file("a.toml")).unwrap();
+    let path = lab.file("candidate.toml");
+    let reload_file = |text: &str, options: &[&str]| {
+        std::fs::write(&path, text).unwrap();
+        crate::changes::reload(&lab, "a", &[options, &["-c", path.to_str().unwrap()]].concat())
+    };
+
+    let more_shards = own.replace("shards = 4", "shards = 8");
+    let (succeeded, text) = reload_file(&more_shards, &["--dry-run"]);
+    assert!(!succeeded && text.contains("connections\n    changed from 4 to 8\n"), "{text}");
+    let (succeeded, text) = reload_file(&more_shards, &[]);
+    assert!(!succeeded && text.contains("a.toml, which differs"), "{text}");
+    let (succeeded, text) = reload_file(&format!("[broken\n{own}"), &["--dry-run"]);
+    assert!(!succeeded && text.contains("candidate.toml:1: "), "{text}");
+
+    let (succeeded, text) = reload_file(&format!("{own}\n{SERVICE}"), &["--dry-run"]);
+    assert!(
+        succeeded && text.contains("added as 8007") && text.contains("waiting for b"),
+        "{text}"
+    );
+    assert_eq!(reload_file(&own, &["--dry-run"]), (true, "no changes\n".into()));
+    assert!(reload_file(&own, &[]).0);
+
+    for node in lab.nodes() {
+        append_config(&lab, node, SERVICE);
+        assert_eq!(reload(&lab, node).0, Some(0));
+    }
+    wait_for("the events to name the change", 10, || {
+        let names_it =
+            |node| lab.holdfast("events", node, &[]).contains("cluster.service[late] added");
+        lab.nodes().all(names_it)
+    });
+}
+
+#[test]
 fn reloading_services_and_files_keeps_all_connections() {
     let lab = Lab::up().with_slow_detection();
     let file = lab.add_file("file.bin", &vec![b'o'; LEN]);

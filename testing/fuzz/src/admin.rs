@@ -104,11 +104,14 @@ impl AdminSource for Source {
         Ok(LatencyReport { since_us: u64::from(reset), ..LatencyReport::default() })
     }
 
-    fn preview_reload(&self) -> Result<admin::ReloadPreview, RequestError> {
+    fn preview_reload(
+        &self,
+        _candidate: Option<admin::Candidate>,
+    ) -> Result<admin::ReloadPreview, RequestError> {
         Ok(admin::ReloadPreview::default())
     }
 
-    fn reload(&self, _force: bool) -> Result<ReloadReport, RequestError> {
+    fn reload(&self, _force: bool, _digest: Option<&str>) -> Result<ReloadReport, RequestError> {
         Err(RequestError::Conflict("node.toml:1: duplicate key".to_owned()))
     }
 

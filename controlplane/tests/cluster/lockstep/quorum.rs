@@ -205,7 +205,7 @@ fn old_primary_accepts_view_of_reloaded_successor() {
     let offer = Offer::new(config, content);
     world.reload(B, offer);
     world.run_ms(10);
-    assert!(world.happened(B, |e| *e == Event::Reloaded));
+    assert!(world.happened(B, |e| matches!(e, Event::Reloaded { .. })));
     world.cut.fill(NONE);
     world.run_ms(10);
     assert_eq!(world.role(A), Role::Spare);

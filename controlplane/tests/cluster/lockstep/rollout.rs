@@ -78,7 +78,7 @@ fn config_takes_effect_after_both_nodes_reload() {
         pair.run_ms(20);
         assert_eq!(settings(&pair), [offer("new\n").number(); 2]);
         for side in [0, 1] {
-            assert!(pair.happened(side, |event| matches!(event, Event::Reloaded)));
+            assert!(pair.happened(side, |event| matches!(event, Event::Reloaded { .. })));
             let status = pair.status(side);
             assert_eq!((status.reload, status.pair_in_sync), (None, true));
         }

@@ -1,10 +1,11 @@
 //! `holdfast reload`: applies a changed configuration and certificates to a running node, or previews that.
 
 mod follow;
+mod preview;
 
 use std::{io::Write, process::ExitCode};
 
-use admin::{AdminClient, AdminError, KeyChange, ReloadPreview, ReloadReport};
+use admin::{AdminClient, AdminError, KeyChange, ReloadReport};
 use config::changes::Effect;
 use controlplane::Outcome;
 
@@ -13,6 +14,7 @@ use crate::{
     commands::{node_socket, status, witness},
     exit,
     output::{self, warnings},
+    run::text_digest,
 };
 
 /// Makes the node reload its files and prints the result.
@@ -20,8 +22,11 @@ use crate::{
 /// # Errors
 /// Fails if the node does not respond, if its files are invalid, or if the change fails or times out.
 pub fn reload(args: &ReloadArgs) -> anyhow::Result<ExitCode> {
-    if let Some(file) =
-        args.node.config.as_deref().filter(|file| config::witness::is_witness_file(file))
+    if let Some(file) = args
+        .node
+        .config
+        .as_deref()
+        .filter(|file| file.is_file() && config::witness::is_witness_file(file))
     {
         return match args.dry_run || args.json {
             true => Err(exit::Failure::usage(
@@ -31,12 +36,16 @@ pub fn reload(args: &ReloadArgs) -> anyhow::Result<ExitCode> {
             false => witness::reload(file),
         };
     }
-    let client = AdminClient::new(&node_socket::for_node(&args.node)?);
     if args.dry_run {
-        return preview(&client, args.json);
+        return preview::preview(args);
     }
+
+    let client = AdminClient::new(&node_socket::for_node(&args.node)?);
     let timeout = args.wait.timeout()?;
-    let mut report = client.reload(args.force).map_err(failure)?;
+    // A file that cannot be read leads only to the node that was started with it, which still renews its certificates.
+    let text = args.node.config.as_deref().and_then(|file| config::read_file(file).ok());
+    let digest = text.as_deref().map(text_digest);
+    let mut report = client.reload(args.force, digest.as_deref()).map_err(failure)?;
     warnings::print(&report.warnings);
 
     let is_open = match report.outcome {
@@ -66,34 +75,6 @@ fn failure(error: AdminError) -> anyhow::Error {
 
 fn needs_switchover(report: &ReloadReport) -> bool {
     report.keys.iter().any(|change| change.effect == Effect::Switchover.name())
-}
-
-fn preview(client: &AdminClient, json: bool) -> anyhow::Result<ExitCode> {
-    let preview = client.preview_reload().map_err(failure)?;
-    let ReloadPreview { outcome, keys, refusal, has_new_files, warnings } = &preview;
-    warnings::print(warnings);
-    let line = |change: &KeyChange| format!("{}: {}\n", change.key, change.description);
-    let mut text: String = keys.iter().map(line).collect();
-    if *has_new_files {
-        text += &format!("served files: {}\n", Effect::Reload.description());
-    }
-    let is_explained =
-        |it: &KeyChange| [Effect::Restart, Effect::Stop].map(Effect::name).contains(&&*it.effect);
-    match (refusal, outcome) {
-        (Some(_), _) if keys.iter().any(is_explained) => text += "a reload would be refused\n",
-        (Some(refusal), _) => text += &format!("a reload would be refused: {refusal}\n"),
-        (_, Outcome::Blocked(reason)) => text += &format!("a reload would fail: {reason}\n"),
-        (_, Outcome::Waiting(reason)) => {
-            text += &format!("a reload would not apply it yet: {reason}\n");
-        }
-        _ if text.is_empty() => text += "no changes\n",
-        _ => {}
-    }
-
-    let text = if json { serde_json::to_string(&preview)? + "\n" } else { text };
-    output::stdout().write_all(text.as_bytes())?;
-    let would_fail = refusal.is_some() || matches!(outcome, Outcome::Blocked(_));
-    Ok(if would_fail { exit::PROBLEM.into() } else { ExitCode::SUCCESS })
 }
 
 /// Describes the parts that take effect on each node by itself.

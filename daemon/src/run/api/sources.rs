@@ -17,11 +17,11 @@ use std::{
 };
 
 use admin::{
-    AdminSource, BackendCommand, BackendStatus, CaptureRequest, CaptureStream, ConnPage, ConnRow,
-    ConnectionCounts, EventRecord, Filter, GroupStatus, KeyNames, LatencyPeriod, LatencyReport,
-    LinkStatus, MemoryStatus, PoolStatus, ReloadPreview, ReloadReport, RequestError, ServiceStatus,
-    StateTransferStatus, Status, StickyCleared, StickyFilter, StickyPage, Unavailable, VipStatus,
-    WorkerStatus, types::Counters,
+    AdminSource, BackendCommand, BackendStatus, Candidate, CaptureRequest, CaptureStream, ConnPage,
+    ConnRow, ConnectionCounts, EventRecord, Filter, GroupStatus, KeyNames, LatencyPeriod,
+    LatencyReport, LinkStatus, MemoryStatus, PoolStatus, ReloadPreview, ReloadReport, RequestError,
+    ServiceStatus, StateTransferStatus, Status, StickyCleared, StickyFilter, StickyPage,
+    Unavailable, VipStatus, WorkerStatus, types::Counters,
 };
 use controlplane::{
     Accepted, MemberStatus, NodeName, Offer, Origin, ReloadView, RoleCommand, status::PeerStatus,
@@ -338,7 +338,9 @@ impl AdminSource for Sources {
         Ok(KeyNames { keys })
     }
 
-    fn reload(&self, force: bool) -> Result<ReloadReport, RequestError> {
+    fn reload(&self, force: bool, digest: Option<&str>) -> Result<ReloadReport, RequestError> {
+        digest.map_or(Ok(()), |digest| self.configs.verify_digest(digest))?;
+
         let mut parts = ReloadParts::default();
         if self.keys.file.is_some() {
             let before = self.members()?.remove(0).keys;
@@ -355,10 +357,8 @@ impl AdminSource for Sources {
         parts.conclude(report?)
     }
 
-    fn preview_reload(&self) -> Result<ReloadPreview, RequestError> {
-        let mut warnings = Vec::new();
-        let preview = self.configs.preview(self, &mut warnings)?;
-        Ok(ReloadPreview { warnings, ..preview })
+    fn preview_reload(&self, candidate: Option<Candidate>) -> Result<ReloadPreview, RequestError> {
+        self.configs.preview(self, candidate)
     }
 
     fn backend_command(&self, command: BackendCommand) -> Result<BackendCommand, RequestError> {

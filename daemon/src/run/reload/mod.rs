@@ -15,7 +15,7 @@ use std::{
     time::Duration,
 };
 
-use admin::{ReloadPreview, ReloadReport, RequestError, Unavailable};
+use admin::{Candidate, ReloadPreview, ReloadReport, RequestError, Unavailable};
 use controlplane::{Offer, Origin, manifest::difference};
 use crossbeam::channel::Sender;
 use engine::content::Content;
@@ -40,9 +40,10 @@ use config::{
     Cluster, NodeConfig,
     changes::{self, Change, Effect, tls_obstacle},
     content_loader, content_manifest,
+    edits::{self, Edit},
 };
-pub use report::ReloadParts;
-use report::{await_heartbeats, key_changes, refusal, wait};
+pub use report::{ReloadParts, text_digest};
+use report::{await_heartbeats, key_changes, refusal, summary, wait};
 
 /// Interval between checks for old files that no connection uses anymore.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
@@ -69,6 +70,8 @@ struct Proposal {
     config: NodeConfig,
     content: Arc<Content>,
     changes: Vec<Change>,
+    /// One entry per change.
+    edits: Vec<Edit>,
     offer: Offer,
     /// One entry per group, or none if the change is impossible.
     settings: Vec<Arc<LoadedSettings>>,
@@ -280,7 +283,7 @@ impl ConfigStore {
         newest: &mut Newest,
         parts: &mut ReloadParts,
     ) -> Result<ReloadReport, RequestError> {
-        let file = self.read(&mut parts.warnings)?;
+        let file = self.read(None, &mut parts.warnings)?;
         self.log.upgrade().into_iter().for_each(|log| log.change_level(&file.log, parts));
         let stamp =
             if force { history::forced_stamp(&file) } else { history::stamp(&file, &self.path) };
@@ -290,11 +293,11 @@ impl ConfigStore {
             return Err(RequestError::Conflict(refusal));
         }
         parts.renewed = self.offer_certificates(&proposal.config, &mut parts.warnings)?;
-        let (offer, keys) = (&proposal.offer, key_changes(&proposal.changes));
+        let (offer, keys) = (&proposal.offer, key_changes(&proposal.changes, &proposal.edits));
         let active = [current.config.manifest(), content_manifest(&current.content)];
         let files = difference(active[1].text(), offer.content.text());
         let changes = difference(active[0].text(), offer.config.text()) + &files;
-        let edits = changes::edits(&current.config, &proposal.config, &proposal.changes) + &files;
+        let edits = edits::diff(&proposal.edits) + &files;
         let (number, needs_switchover) = (offer.number(), offer.needs_switchover);
         (newest.file, newest.failure) = (proposal.config.clone(), None);
         self.offer(proposal, current, node, origin)?;
@@ -303,20 +306,44 @@ impl ConfigStore {
         Ok(ReloadReport { changes, edits, keys, configuration: format!("{number:016x}"), ..report })
     }
 
-    /// Reports what a reload would do.
+    /// Fails unless the node's file has this [digest](text_digest). A command that names another file must not succeed.
+    pub fn verify_digest(&self, digest: &str) -> Result<(), RequestError> {
+        if config::read_file(&self.path).is_ok_and(|text| text_digest(&text) == digest) {
+            return Ok(());
+        }
+        Err(RequestError::Conflict(format!(
+            "cannot reload this file, because the node reads only {}, which differs; copy it there first, or \
+             preview it with --dry-run",
+            self.path.display()
+        )))
+    }
+
+    /// Reports what a reload would do, after `candidate` has replaced the node's file.
     ///
     /// # Errors
     /// Fails if the files are invalid, or if a poll loop does not respond.
     pub fn preview(
         &self,
         node: &Sources,
-        warnings: &mut Vec<String>,
+        candidate: Option<Candidate>,
     ) -> Result<ReloadPreview, RequestError> {
         let current = self.get(node.progress(0)?.0.current);
-        let file = self.read(warnings)?;
-        let stamp = history::stamp(&file, &self.path);
-        let proposal = self.propose(file, &current, node, warnings)?;
-        TlsServices::load(&proposal.config, warnings).map_err(RequestError::Conflict)?;
+        let mut warnings = Vec::new();
+        let file = self.read(candidate.as_ref(), &mut warnings)?;
+        let is_new =
+            |new: Candidate| !config::read_file(&self.path).is_ok_and(|own| own == new.text);
+        let stamp = match candidate.is_some_and(is_new) {
+            true => history::forced_stamp(&file),
+            false => history::stamp(&file, &self.path),
+        };
+
+        let proposal = self.propose(file, &current, node, &mut warnings)?;
+        let renewed = TlsServices::load(&proposal.config, &mut warnings)
+            .and_then(|services| self.certificates.preview(&services))
+            .map_err(RequestError::Conflict)?;
+        let keys = Vec::from_iter(proposal.config.keys.ids().map(|key| key.to_string()));
+        let has_new_keys =
+            self.started.key_source.file.is_some() && keys != node.members()?[0].keys;
 
         await_heartbeats(node)?;
         let offer = proposal.offer.clone();
@@ -324,10 +351,12 @@ impl ConfigStore {
             node.control(move |control, now_us| control.node.preview_reload(now_us, offer, stamp))?;
         Ok(ReloadPreview {
             outcome,
-            keys: key_changes(&proposal.changes),
+            keys: key_changes(&proposal.changes, &proposal.edits),
             refusal: proposal.offer.refusal,
             has_new_files: !Arc::ptr_eq(&proposal.content, &current.content),
-            warnings: Vec::new(),
+            renewed,
+            has_new_keys,
+            warnings,
         })
     }
 
@@ -382,9 +411,22 @@ impl ConfigStore {
         Ok(())
     }
 
-    fn read(&self, warnings: &mut Vec<String>) -> Result<NodeConfig, RequestError> {
-        let file = config::load(&self.path, warnings);
+    /// Validates `candidate`, or else the node's file.
+    fn read(
+        &self,
+        candidate: Option<&Candidate>,
+        warnings: &mut Vec<String>,
+    ) -> Result<NodeConfig, RequestError> {
+        let path = candidate.map_or(&*self.path, |candidate| candidate.name.as_ref());
+        let file = match candidate {
+            Some(candidate) => {
+                config::parse_replacement(&candidate.text, path, &self.path, warnings)
+            }
+            None => config::load(path, warnings),
+        };
         let file = file.map_err(|error| RequestError::Conflict(error.to_string()))?;
+        warnings.extend(file.nonfatal.iter().map(|issue| format!("{}:{issue}", path.display())));
+
         check_commands::verify(&file)
             .and_then(|()| detours::needs::verify(&file))
             .map_err(|error| RequestError::Conflict(format!("{error:#}")))?;
@@ -400,8 +442,6 @@ impl ConfigStore {
         warnings: &mut Vec<String>,
     ) -> Result<Proposal, RequestError> {
         let config = file.succeeding(&current.config);
-        warnings
-            .extend(config.nonfatal.iter().map(|issue| format!("{}:{issue}", self.path.display())));
         let content = content_loader::load(&config.content_roots, |skipped| {
             warnings.push(skipped.to_string());
         });
@@ -412,7 +452,9 @@ impl ConfigStore {
         };
         let changes = changes::between(&current.config, &config);
         let effect = changes.iter().map(|change| change.effect).max().unwrap_or(Effect::Reload);
+        let edits = edits::of(&current.config, &config, &changes);
         let mut offer = Offer {
+            summary: summary(&edits, !Arc::ptr_eq(&content, &current.content)),
             needs_switchover: effect > Effect::Reload,
             needs_restart: current.config.cluster.tls.is_empty() && !config.cluster.tls.is_empty(),
             ..config.offer(&content)
@@ -433,7 +475,7 @@ impl ConfigStore {
             offer.refusal = conflict.or(node.peer_obstacle(&current.config, &config)?);
         }
         offer.refusal = offer.refusal.or_else(|| witness_obstacle(&current.config, &config));
-        Ok(Proposal { config, content, changes, offer, settings })
+        Ok(Proposal { config, content, changes, edits, offer, settings })
     }
 
     /// Returns the initial state of a configuration's health checks.
@@ -500,7 +542,7 @@ impl ConfigStore {
 
     fn offer(
         &self,
-        Proposal { config, content, changes, offer, settings }: Proposal,
+        Proposal { config, content, changes, offer, settings, .. }: Proposal,
         current: &LoadedConfig,
         node: &Sources,
         origin: Origin,
@@ -508,7 +550,12 @@ impl ConfigStore {
         self.detours
             .add(&config.cluster)
             .map_err(|error| RequestError::Conflict(format!("{error:#}")))?;
-        info!(files = content.len(), bytes = content.size(), "configuration and files loaded");
+        info!(
+            files = content.len(),
+            bytes = content.size(),
+            changes = offer.summary,
+            "configuration and files loaded"
+        );
         let active = [current.config.manifest(), content_manifest(&current.content)];
         let is_active = offer.digests() == active.map(|manifest| *manifest.digest());
         let local = changes.iter().filter(|change| offer.refusal.is_none() && change.is_local());

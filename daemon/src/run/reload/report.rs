@@ -6,7 +6,10 @@ use std::{
 };
 
 use admin::{KeyChange, ReloadMismatch, ReloadReport, RequestError};
-use config::changes::{Change, Effect};
+use config::{
+    changes::{Change, Effect},
+    edits::{self, Edit},
+};
 use controlplane::{OfferMismatch, Outcome, manifest::difference, status::PeerStatus};
 use serde::{Deserialize, Serialize};
 
@@ -26,6 +29,8 @@ pub struct ReloadParts {
     pub warnings: Vec<String>,
     /// The services whose certificates were replaced.
     pub renewed: Vec<String>,
+    /// The [digest](text_digest) of the file that a witness has read.
+    pub digest: Option<String>,
 }
 
 impl ReloadParts {
@@ -52,13 +57,32 @@ impl ReloadParts {
     }
 }
 
-pub fn key_changes(changes: &[Change]) -> Vec<KeyChange> {
-    let convert = |change: &Change| KeyChange {
+/// Identifies the text of a configuration file.
+pub fn text_digest(text: &str) -> String {
+    blake3::hash(text.as_bytes()).to_string()
+}
+
+pub fn key_changes(changes: &[Change], edits: &[Edit]) -> Vec<KeyChange> {
+    let convert = |(change, edit): (&Change, &Edit)| KeyChange {
         key: change.key.clone(),
         effect: change.effect.name().into(),
         description: change.to_string(),
+        edit: edit.kind.name().into(),
+        old: edit.old.clone(),
+        new: edit.new.clone(),
+        edit_description: edit.description(),
     };
-    changes.iter().map(convert).collect()
+    changes.iter().zip(edits).map(convert).collect()
+}
+
+/// Describes a change for the log and the events.
+pub fn summary(edits: &[Edit], has_new_files: bool) -> String {
+    match (edits::summary(edits).as_str(), has_new_files) {
+        ("", false) => "no key changed".into(),
+        ("", true) => "served files changed".into(),
+        (keys, false) => keys.into(),
+        (keys, true) => format!("served files changed; {keys}"),
+    }
 }
 
 /// Explains the changes that a reload cannot make.
