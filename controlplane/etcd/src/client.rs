@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use contract::Credential;
+use contract::{Credential, credential::HIDDEN};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::{Bytes, Incoming};
 use hyper::client::conn::http1::{self, SendRequest};
@@ -64,10 +64,10 @@ pub(crate) enum ClientError {
     Request(#[from] hyper::http::Error),
     #[error("cannot read the response: {0}")]
     Body(Box<dyn std::error::Error + Send + Sync>),
-    #[error("request refused with status {}: {reason}", .status.as_u16())]
+    #[error("request refused with status {}: {reason}{}", .status.as_u16(), gateway::remedy(.status.as_u16(), .reason))]
     Refused { status: StatusCode, reason: String },
-    #[error(transparent)]
-    Response(#[from] ResponseError),
+    #[error("{error}; the server sent: {excerpt}")]
+    Response { error: ResponseError, excerpt: String },
 }
 
 /// Formats an error with its causes. TLS 1.3 rejects a client certificate only after the handshake, so the rejection
@@ -115,8 +115,11 @@ impl Client {
         let (path, body) = gateway::request(key, operation);
         let limit = self.config.timeout;
         let exchange = async {
-            let response = self.post(path, body).await?;
-            Ok(gateway::parse_response(operation, &read_body(response).await?)?)
+            let response = read_body(self.post(path, body).await?).await?;
+            gateway::parse_response(operation, &response).map_err(|error| ClientError::Response {
+                error,
+                excerpt: gateway::excerpt(&response),
+            })
         };
         let outcome = timeout(limit, exchange).await.unwrap_or(Err(ClientError::Timeout(limit)));
         if outcome.is_err() {
@@ -152,8 +155,10 @@ impl Client {
     async fn post(&mut self, path: &str, body: String) -> Result<Response<Incoming>, ClientError> {
         if let (Some(login), None) = (&self.config.login, &self.token) {
             let (path, body) = gateway::login(&login.user, login.password.expose());
-            let token = gateway::token(&read_body(self.send(path, body).await?).await?)?;
-            self.token = Some(token);
+            let response = read_body(self.send(path, body).await?).await?;
+            // Even an invalid response can contain a token.
+            let hidden = |error| ClientError::Response { error, excerpt: HIDDEN.into() };
+            self.token = Some(gateway::token(&response).map_err(hidden)?);
         }
         self.send(path, body).await
     }

@@ -11,6 +11,8 @@ use thiserror::Error;
 
 use crate::proposer::{Operation, Reply};
 
+const MAX_EXCERPT_CHARS: usize = 200;
+
 #[derive(Debug, Error)]
 pub enum ResponseError {
     #[error("invalid etcd response: {0}")]
@@ -110,11 +112,39 @@ pub fn token(body: &[u8]) -> Result<String, ResponseError> {
     Ok(serde_json::from_slice::<Token>(body)?.token)
 }
 
-/// Extracts the error message from an etcd response, or returns a placeholder if there is none.
+/// Extracts the message from an error response. The gateway itself, and proxies, respond with plain text.
 pub fn error_message(body: &[u8]) -> String {
     let json = serde_json::from_slice::<Value>(body).ok();
     let text = json.as_ref().and_then(|json| json.get("error").or(json.get("message"))?.as_str());
-    text.unwrap_or("no reason given").to_owned()
+    excerpt(text.map_or(body, str::as_bytes))
+}
+
+/// Returns the beginning of a response as one line, which is safe to print.
+pub fn excerpt(body: &[u8]) -> String {
+    let text = String::from_utf8_lossy(body);
+    let words = text.split(|letter: char| letter.is_whitespace() || letter.is_control());
+    let line = Vec::from_iter(words.filter(|word| !word.is_empty())).join(" ");
+
+    match line.char_indices().nth(MAX_EXCERPT_CHARS) {
+        Some((end, _)) => format!("{}…", &line[..end]),
+        None if line.is_empty() => "empty response".into(),
+        None => line,
+    }
+}
+
+/// Returns the remedy for a refusal that `etcdctl endpoint health` does not explain, preceded by a semicolon.
+pub fn remedy(status: u16, reason: &str) -> &'static str {
+    if status == 404 {
+        "; set `enable-grpc-gateway: true` in etcd's configuration, and use its --listen-client-http-urls if it has any"
+    } else if reason.contains("CommonName") {
+        "; give register.cert_file a certificate without a common name, and log in with register.user"
+    } else if reason.contains("database space exceeded") {
+        "; compact and defragment etcd, and then run `etcdctl alarm disarm`"
+    } else if reason.contains("permission denied") {
+        "; let register.user read and write the keys under register.prefix"
+    } else {
+        ""
+    }
 }
 
 /// Returns whether a line of a watch stream indicates that the watch is still active.
@@ -192,7 +222,10 @@ mod tests {
             br#"{"error":"etcdserver: no leader","message":"etcdserver: no leader","code":14}"#;
         assert_eq!(error_message(both), "etcdserver: no leader");
         assert_eq!(error_message(br#"{"code":7,"message":"denied"}"#), "denied");
-        assert_eq!(error_message(b"404"), "no reason given");
+        assert_eq!(error_message(b"404 page\r\n\x1b not found\n"), "404 page not found");
+        assert_eq!(error_message(br#"{"message":"two\nlines"}"#), "two lines");
+        assert_eq!(error_message(b""), "empty response");
+        assert_eq!(error_message(&[0xff; 999]).chars().count(), MAX_EXCERPT_CHARS + 1);
     }
 
     #[test]

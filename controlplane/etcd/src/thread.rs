@@ -337,10 +337,8 @@ impl Driver {
         self.next_write_test = Instant::now() + TEST_WRITES;
         match self.client.execute(&self.key, &Operation::TestWrite).await {
             Ok(_) => self.write_refusal = None,
-            Err(ClientError::Refused { reason, .. }) => {
-                self.write_refusal = Some(format!(
-                    "etcd refuses writes: {reason}; check `etcdctl alarm list` and the user's permissions"
-                ));
+            Err(refusal @ ClientError::Refused { .. }) => {
+                self.write_refusal = Some(format!("etcd refuses writes: {refusal}"));
             }
             // The reads show whether etcd is reachable.
             Err(_) => {}

@@ -46,7 +46,8 @@ register_answers: The register in etcd became available.
 register_keeper_ended: The etcd client could not start, so roles cannot change. Action: Fix the logged cause, and restart the node.
 register_leader: This voter became the Raft leader.
 register_silent: etcd is unreachable, so roles cannot change. Action: Check etcd and the path to it.
-register_unfit: The etcd key is missing or has an unexpected value. Action: [Repair the key](operations.md#repair-the-key-in-etcd).
+register_unfit: etcd refuses writes, or its key is missing or has an unexpected value. Action: Apply the logged remedy, or \
+    [repair the key](operations.md#repair-the-key-in-etcd).
 register_lost: A majority of the voters lost their state, and cannot create a new register yet. Action: Apply the \
     [remedy](operations.md#restore-or-rebuild-several-machines) in the message.
 register_voter_ended: This voter stopped voting because it could not save its state. Action: Repair the disk. The voter then resumes by itself.

@@ -58,8 +58,8 @@ fn validate(key: &str, responses: &[ProbeResult], report: &mut Report) {
         let Err(problem) = is_there else { continue };
         let message = format!("etcd at {endpoint}: {problem}");
         let fix = format!(
-            "etcdctl --endpoints {endpoint} endpoint health; if etcd runs with --listen-client-http-urls, use one of \
-             those URLs in register.endpoints"
+            "check register.endpoints and etcd's log; if etcd runs with --listen-client-http-urls, use one of those \
+             URLs\nto test only etcd's gRPC port: etcdctl --endpoints {endpoint} endpoint health"
         );
         if unresponsive == responses.len() {
             report.error(REGISTER, message, fix);
