@@ -45,6 +45,7 @@ pub use netlink::{Blackhole, GSO_MAX_SIZE};
 pub use probe::{PathProber, ProbeResults, Targets};
 pub use protocol::{Lease, Peers, Plan, Request, Routes, Status};
 pub use reconcile::{clean_up, has_detours, set_detours};
+pub use record::DIRECTORY as RECORD_DIRECTORY;
 pub use ruleset::optional::check_ruleset;
 pub use topology::{Interface, Topology};
 

@@ -58,7 +58,9 @@ impl Files {
             lock.lock()?;
             io::Result::Ok(Files { directory: directory()?, _lock: lock })
         };
-        open().with_context(|| format!("cannot lock {DIRECTORY}; host mode must run as root"))
+        open().with_context(|| {
+            format!("cannot lock {DIRECTORY}; run as root, or create it for this user")
+        })
     }
 
     fn of_node(&self, plan: &Plan) -> PathBuf {

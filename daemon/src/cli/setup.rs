@@ -163,8 +163,8 @@ Examples:
   holdfast run -c /etc/holdfast/node.toml
   holdfast run -c node.toml --log-level info,worker=debug
 
-Requires root, or CAP_NET_RAW, CAP_NET_ADMIN and CAP_IPC_LOCK; `holdfast doctor` reports what is
-missing.")]
+Requires root, or CAP_NET_RAW and CAP_NET_ADMIN. An appliance may also need CAP_IPC_LOCK, and host
+mode needs CAP_SYS_ADMIN. Run `holdfast doctor -c FILE` as the same user to see what is missing.")]
 pub struct RunArgs {
     /// Node configuration file
     #[arg(short, long, value_name = "FILE")]

@@ -7,6 +7,8 @@ use std::{
     process::Command,
 };
 
+use rustix::fs::{Access, AtFlags, CWD, accessat};
+
 /// The root under which `/sys` and `/proc` are found, and the function that runs external tools.
 #[derive(Debug)]
 pub struct System {
@@ -115,8 +117,14 @@ pub fn number_list(text: &str) -> Vec<u16> {
     numbers
 }
 
+/// Unlike plain `access`, this takes the capabilities of a user other than root into account.
 pub fn is_writable(path: &Path) -> bool {
-    rustix::fs::access(path, rustix::fs::Access::WRITE_OK).is_ok()
+    accessat(CWD, path, Access::WRITE_OK, AtFlags::EACCESS).is_ok()
+}
+
+/// Returns `directory` if it exists, or else the ancestor in which it would be created.
+pub fn nearest_existing(directory: &Path) -> &Path {
+    directory.ancestors().find(|directory| directory.exists()).unwrap_or(Path::new("."))
 }
 
 #[cfg(test)]

@@ -15,6 +15,7 @@ mod host_mode;
 mod memory;
 mod network;
 mod offloads;
+mod permissions;
 mod process;
 mod propose;
 mod register;
@@ -68,7 +69,7 @@ pub fn doctor(args: &DoctorArgs) -> anyhow::Result<ExitCode> {
 }
 
 fn run_checks(config: Option<&NodeConfig>, system: &System, report: &mut Report) {
-    process::permissions(config, system, report);
+    permissions::check(config, system, report);
     dpdk::libraries(config, report);
     memory::hugepages(config, system, report);
     cpu::clock_source(system, report);

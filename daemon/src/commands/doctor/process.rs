@@ -1,4 +1,4 @@
-//! Checks the process's capabilities, the permissions of secret files and the admin socket path.
+//! Checks the permissions of secret files and the admin socket path.
 
 use std::{
     os::unix::{fs::PermissionsExt, net::UnixStream},
@@ -6,58 +6,12 @@ use std::{
 };
 
 use super::finding::Report;
-use crate::machine;
 use crate::machine::FIX_COMMAND;
-use crate::machine::system::{System, is_writable};
+use crate::machine::system::{is_writable, nearest_existing};
 use config::{Etcd, NodeConfig, Register};
-use hw_profiles::Attach;
 
-const PERMISSIONS: &str = "permissions";
 const SOCKET: &str = "admin socket";
 const KEYS: &str = "secrets";
-
-/// Capabilities required to open ports and lock memory, with their bit numbers (capabilities(7)).
-const CAPABILITIES: [(&str, u32); 3] =
-    [("cap_net_admin", 12), ("cap_net_raw", 13), ("cap_ipc_lock", 14)];
-
-/// Additional capabilities required for NICs without an IOMMU, because DPDK must look up physical addresses.
-const WITHOUT_IOMMU: [(&str, u32); 2] = [("cap_sys_admin", 21), ("cap_dac_read_search", 2)];
-
-/// Checks that the process runs as root or has the required capabilities.
-pub fn permissions(config: Option<&NodeConfig>, system: &System, report: &mut Report) {
-    let status = system.read("/proc/self/status").unwrap_or_default();
-    let effective = status
-        .lines()
-        .find_map(|line| line.strip_prefix("CapEff:"))
-        .and_then(|digits| u64::from_str_radix(digits.trim(), 16).ok())
-        .unwrap_or(0);
-    let extra = if has_nic_without_iommu(config, system) { &WITHOUT_IOMMU[..] } else { &[] };
-    let needed = CAPABILITIES.iter().chain(extra);
-    let all: Vec<&str> = needed.clone().map(|(name, _)| *name).collect();
-    let missing: Vec<&str> =
-        needed.filter(|(_, bit)| effective >> bit & 1 == 0).map(|(name, _)| *name).collect();
-    if missing.is_empty() {
-        report.ok(PERMISSIONS, "sufficient to open ports and lock memory");
-        return;
-    }
-    let message = format!("missing capabilities: {}", missing.join(", "));
-    let fix = format!(
-        "run as root: sudo holdfast run -c node.toml\n\
-         or: setcap {}+ep $(command -v holdfast)",
-        all.join(",")
-    );
-    report.error(PERMISSIONS, message, fix);
-}
-
-fn has_nic_without_iommu(config: Option<&NodeConfig>, system: &System) -> bool {
-    let Some(config) = config else { return false };
-    machine::ports(config).any(|machine::Port { device, profile, .. }| {
-        let directory = format!("/sys/bus/pci/devices/{device}");
-        profile.device.attach == Attach::Pci
-            && system.exists(&directory)
-            && !system.exists(&format!("{directory}/iommu_group"))
-    })
-}
 
 /// Checks that files containing secrets are readable only by their owner. `file` is the configuration file.
 pub fn secrets(file: &Path, config: &NodeConfig, report: &mut Report) {
@@ -125,8 +79,7 @@ pub fn admin_socket(config: &NodeConfig, report: &mut Report) {
     if socket.exists() {
         report.note(SOCKET, format!("{shown} is a stale socket and will be replaced"));
     }
-    let existing =
-        directory.ancestors().find(|directory| directory.exists()).unwrap_or(Path::new("/"));
+    let existing = nearest_existing(directory);
     if is_writable(existing) {
         report.ok(SOCKET, format!("{shown} can be created"));
     } else {
@@ -141,23 +94,6 @@ mod tests {
 
     use super::super::finding::Severity;
     use super::*;
-    use crate::machine::testing::Machine;
-
-    #[test]
-    fn nic_without_an_iommu_needs_more_capabilities() {
-        let machine = Machine::empty();
-        machine.mkdir("sys/bus/pci/devices/lan0");
-        machine.write("proc/self/status", "CapEff:\t0000000000007000\n");
-        let config = machine.config("ixgbe");
-        let check = || {
-            let mut report = Report::default();
-            permissions(Some(&config), &machine.system, &mut report);
-            report.findings.remove(0).message
-        };
-        assert_eq!(check(), "missing capabilities: cap_sys_admin, cap_dac_read_search");
-        machine.mkdir("sys/bus/pci/devices/lan0/iommu_group");
-        assert_eq!(check(), "sufficient to open ports and lock memory");
-    }
 
     #[test]
     fn key_readable_by_others_is_reported() {

@@ -5,6 +5,7 @@ use std::path::Path;
 use etcd::thread::{self, ProbeResult};
 
 use super::finding::Report;
+use crate::machine::system::nearest_existing;
 use config::{NodeConfig, Register};
 
 const REGISTER: &str = "register";
@@ -16,8 +17,7 @@ const COPY_ON_WRITE: [(u32, &str); 3] =
 pub fn voter(config: &NodeConfig, report: &mut Report) {
     let Register::Raft(raft) = &config.register else { return };
     // The directory is created on first start, so check its nearest existing ancestor.
-    let existing = raft.directory.ancestors().find(|directory| directory.exists());
-    if let Some(status) = existing.and_then(|directory| rustix::fs::statfs(directory).ok()) {
+    if let Ok(status) = rustix::fs::statfs(nearest_existing(&raft.directory)) {
         validate_disk(&raft.directory, status.f_type as u32, report);
     }
 }
