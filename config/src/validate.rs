@@ -33,7 +33,9 @@ pub fn validate(
 ) -> Result<NodeConfig, Vec<Problem>> {
     let mut check = Checker::default();
     let cluster = cluster::read(&file.cluster, file.peer.0.len(), base, &profiles, &mut check);
-    let node = node::read(&file.node, host, base, &mut check);
+    let detection_timeout_ms =
+        cluster.as_ref().map_or(0, |(cluster, _)| cluster.detection_timeout_ms);
+    let node = node::read(&file.node, host, detection_timeout_ms, base, &mut check);
     let peers = node::peers(&file.peer.0, &mut check);
     let metrics = file.metrics.listen.as_ref().and_then(|text| metrics_address(text, &mut check));
     let admin_socket = match &file.admin.socket {

@@ -19,13 +19,15 @@ use crate::cluster::groups;
 pub fn read(
     section: &NodeSection,
     host: Option<Host>,
+    detection_timeout_ms: u32,
     base: &Path,
     check: &mut Checker,
 ) -> Option<Node> {
     let lan = section.lan.as_ref()?;
     let name = check.name("node.name", &section.name);
 
-    let lone_start_ms = check.range("node.lone_start_ms", section.lone_start_ms, 100, 3_600_000);
+    let lone_start_ms = section.lone_start_ms.unwrap_or(10_000.max(detection_timeout_ms * 10));
+    let lone_start_ms = check.range("node.lone_start_ms", lone_start_ms, 100, 3_600_000);
     let shortest_s = (controlplane::config::MIN_HOLDER_TIMEOUT_US / 1_000_000) as u32;
     let holder_timeout_s = match section.holder_timeout_s.unwrap_or(shortest_s) {
         // Zero means that the node waits without a limit.

@@ -171,9 +171,9 @@ pub struct NodeSection {
     #[serde(default = "default::priority")]
     pub priority: u16,
     /// How long a starting node waits for a peer before serving alone, 100 to 3600000 ms and at least ten detection
-    /// timeouts. An appliance first waits up to 30 s for its LAN's carrier. Default: 10000.
-    #[serde(default = "default::lone_start_ms")]
-    pub lone_start_ms: u32,
+    /// timeouts. An appliance first waits up to 30 s for its LAN's carrier. Default: 10000, or ten detection timeouts if
+    /// that is longer.
+    pub lone_start_ms: Option<u32>,
     /// How long a node that is out of sync [waits for a missing primary](high-availability.md#when-the-survivor-is-out-of-sync),
     /// 3 to 86400 s, or 0 for no limit. Default: 3.
     pub holder_timeout_s: Option<u32>,
@@ -415,9 +415,6 @@ mod default {
     }
     pub(super) fn handover_mbit() -> u32 {
         800
-    }
-    pub(super) fn lone_start_ms() -> u32 {
-        10_000
     }
     pub(super) fn fence_timeout_ms() -> u32 {
         10_000

@@ -343,7 +343,11 @@ fn timers_must_be_consistent() {
     let message =
         error_with(good, "name = \"lab\"\ndetection_timeout_ms = 50\nheartbeat_ms = 20\n");
     assert_contains(&message, &["cluster.heartbeat_ms", "a quarter"]);
-    let message = error_with(good, "name = \"lab\"\ndetection_timeout_ms = 5000\n");
+
+    let slow = GOOD.replace(good, "name = \"lab\"\ndetection_timeout_ms = 5000\n");
+    assert_eq!(read(&slow).unwrap().node.lone_start_ms, 50_000);
+    let message =
+        read(&slow.replace("[node]", "[node]\nlone_start_ms = 10000")).unwrap_err().to_string();
     assert_contains(&message, &["node.lone_start_ms", "ten times"]);
 }
 

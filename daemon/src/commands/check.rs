@@ -208,7 +208,9 @@ fn render(config: &NodeConfig, content: &Content, tls: &TlsServices) -> String {
     let workers = format!("{} on core {}", node.cores.len(), cores.join(","));
     let each = if cluster.groups > 1 { " in each group" } else { "" };
     line("workers", format!("{workers}, {} shards{each}", cluster.shards));
-    line("connections", text::count(cluster.max_connections.into()));
+    let [planned, limit] =
+        [cluster.max_connections.into(), cluster.connection_capacity()].map(text::count);
+    line("connections", format!("{planned}; limit {limit}, with headroom for uneven shards"));
     line("buffers", text::bytes(u64::from(cluster.buffer_mib) << 20));
     let timers = format!("after {} ms without a heartbeat", cluster.detection_timeout_ms);
     line("takeover", format!("{timers}; heartbeat every {} ms", cluster.heartbeat_ms));

@@ -17,6 +17,9 @@ use crate::{
     output::text::{self, Table},
 };
 
+/// These belong to the log, which repeats what is lost. Among the other drops, they would look like client traffic.
+const DISCARDED_DATAGRAMS: &str = "drop_session_datagram";
+
 /// Renders the status. `previous` is an earlier status of the same incarnation, used to compute rates.
 pub fn render(status: &Status, previous: Option<&Status>) -> String {
     let mut overview = Overview::default();
@@ -394,8 +397,12 @@ fn log(status: &Status, previous: Option<&Status>) -> String {
             text::bytes(all)
         ),
     };
+    let discarded = match total(status, DISCARDED_DATAGRAMS) {
+        0 => String::new(),
+        count => format!(", {} datagrams ignored", text::count(count)),
+    };
     format!(
-        "{sent} sent, {received} received, {} frames retransmitted; {} of {} sessions open{tap}",
+        "{sent} sent, {received} received, {} frames retransmitted{discarded}; {} of {} sessions open{tap}",
         text::count(retransmitted),
         link.sessions_open,
         link.sessions
@@ -416,6 +423,7 @@ fn dropped(status: &Status) -> String {
         .workers
         .iter()
         .flat_map(|worker| worker.counters.keys())
+        .filter(|name| *name != DISCARDED_DATAGRAMS)
         .filter_map(|name| name.strip_prefix("drop_"))
         .collect();
     let reasons: Vec<String> = names
