@@ -222,6 +222,23 @@ fn primary_whose_claim_fails_switches_over_and_stays_unfit() {
 }
 
 #[test]
+fn roles_stay_if_both_claims_fail() {
+    let mut world = formed(RegisterType::External);
+    for node in [A, B] {
+        world.reports[node].log_applied = true;
+        world.reports[node].quiesced = true;
+    }
+    world.member_mut(A).note_claim(false);
+    world.run_ms(2_000);
+    world.member_mut(B).note_claim(false);
+
+    let epoch = world.status(B).epoch;
+    world.run_ms(60_000);
+    assert_eq!((world.roles(), world.status(B).epoch), ((Role::Backup, CONFIRMED), epoch));
+    assert!(!world.status(B).is_protected());
+}
+
+#[test]
 fn switchover_is_refused_while_the_primary_cannot_update_the_register() {
     let mut world = formed(RegisterType::External);
     world.register_cut = [true; 3];
