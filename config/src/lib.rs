@@ -11,6 +11,7 @@ mod cluster;
 pub mod conflicts;
 mod counts;
 pub mod edits;
+mod effective;
 mod error;
 mod hints;
 pub mod local;
@@ -232,6 +233,9 @@ pub struct Node {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub host: Option<Host>,
     pub cores: Vec<u16>,
+    /// `None` leaves it to the profile.
+    #[serde(skip)]
+    pub burst_size: Option<u16>,
     pub lan: Lan,
     #[serde(rename = "network", skip_serializing_if = "Vec::is_empty")]
     pub networks: Vec<Network>,

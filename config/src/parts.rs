@@ -23,6 +23,7 @@ use super::{
     versions,
 };
 use crate::cluster::limits;
+use crate::node::MAX_BURST_SIZE;
 
 /// The factor by which the failure detector may extend its timeout when heartbeats arrive irregularly.
 const DETECTION_CEILING: u64 = 2;
@@ -246,6 +247,10 @@ impl NodeConfig {
     pub fn handover_bytes_per_second(&self) -> u64 {
         let shares = self.node.cores.len().max(1) as u64 * u64::from(self.cluster.groups);
         u64::from(self.node.handover_mbit) * 1_000_000 / 8 / shares
+    }
+
+    pub fn burst_size(&self) -> u16 {
+        self.node.burst_size.unwrap_or(self.profiles.lan.burst_size).min(MAX_BURST_SIZE)
     }
 
     pub fn lan_port(&self) -> NetworkConfig {

@@ -14,7 +14,7 @@ pub struct Profile {
     pub name: String,
     /// A one-line description, shown by `holdfast profiles`.
     pub description: String,
-    /// Maximum number of frames requested from the device per poll, 1 to 64.
+    /// The default of `node.burst_size`, 1 to 64. Values above 32 act like 32.
     pub burst_size: u16,
     /// The PCI devices that the DPDK 22.11 driver supports.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

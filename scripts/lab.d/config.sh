@@ -102,6 +102,7 @@ priority = $(priority_of "$node")
 cores = [${LAB_CORES:-$(core_of "$node")}]
 lone_start_ms = ${LAB_LONE_START_MS:-15000}
 TOML
+    key burst_size "${LAB_BURST_SIZE:-}"
     key home_after_s "${LAB_HOME_AFTER_S:-}"
     key backup_timeout_ms "${LAB_BACKUP_TIMEOUT_MS:-}"
     [ ! -e "$LAB_DIR/$node.profile.toml" ] || text_key profile_file "$LAB_DIR/$node.profile.toml"

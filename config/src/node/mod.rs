@@ -16,6 +16,9 @@ use super::schema::{NodeSection, PeerSection};
 use super::{Cluster, Host, Lan, LinkSettings, Node, Peer, Register};
 use crate::cluster::groups;
 
+/// The capacity of a worker's burst.
+pub const MAX_BURST_SIZE: u16 = 32;
+
 pub fn read(
     section: &NodeSection,
     host: Option<Host>,
@@ -37,6 +40,8 @@ pub fn read(
     let handover_mbit = check.range("node.handover_mbit", section.handover_mbit, 1, 1_000_000);
     let home_after_s = section.home_after_s.unwrap_or(groups::HOME_AFTER_S);
     let home_after_s = check.range("node.home_after_s", home_after_s, 0, 86_400);
+    let burst_size =
+        section.burst_size.map(|frames| check.range("node.burst_size", frames, 1, MAX_BURST_SIZE));
 
     let lan_device = ports::device(&lan.device.0, "node.lan", check);
     let bond = ports::bond(&lan.device.0, lan.bond.as_deref(), "node.lan", check);
@@ -78,6 +83,7 @@ pub fn read(
         check_run_as: section.check_run_as.clone().unwrap_or_else(|| "nobody".into()),
         host,
         cores: section.cores.clone(),
+        burst_size,
         lan,
         networks: networks?,
         routes: routes?,

@@ -135,7 +135,8 @@ pub struct TcpSection {
 #[derive(Debug, Clone, Default, Deserialize)]
 pub struct CommitSection {
     /// Default [commit rule](high-availability.md#commit-rules): `all` (alias `swmu`), `majority` (`quorum`), or
-    /// `none`, which loses data in a crash and is only for benchmarks. Default: `all`.
+    /// `none`, which loses data in a crash and is only for benchmarks. A change to or from `none` needs a `stop`.
+    /// Default: `all`.
     pub rule: Option<String>,
     /// Amount of log data a busy backup receives before sending a confirmation, 1 to 1048576 bytes. Default: 65536.
     pub confirm_bytes: Option<u32>,
@@ -191,6 +192,9 @@ pub struct NodeSection {
     pub profile: String,
     /// TOML file that overrides keys of the profile. Default: none.
     pub profile_file: Option<String>,
+    /// Maximum number of received frames that a worker processes and replicates as one [batch](measuring.md#batch-size),
+    /// 1 to 32. Default: the profile's, which is 32.
+    pub burst_size: Option<u16>,
     /// File with one to four [link keys](operations.md#rotate-the-link-key), one per line, each 64 hexadecimal digits.
     /// `#` starts a comment. Default: uses `cluster.secret`.
     pub key_file: Option<String>,

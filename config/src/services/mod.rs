@@ -286,7 +286,9 @@ fn settings(
         ];
         config.commit = check.choice(&format!("{key}.commit"), word, &choices).unwrap_or_default();
         let relays_early = is_relay && config.commit == CommitRule::Early;
-        let message = "a relay's output does not depend only on the client's bytes";
+        let message = format!(
+            "{word:?} cannot be used for a relay, because a backup could not reproduce a backend's response"
+        );
         let hint = "expected \"all\" or \"majority\"";
         check.require(!relays_early, &format!("{key}.commit"), message, hint);
     }

@@ -25,7 +25,11 @@ fn relay_names_a_pool_of_backends() {
             ["is a VIP of this cluster", "the backend's own address"],
         ),
         (&named, backend("db 1:5432"), ["\"db 1:5432\"", "10.0.5.11:5432"]),
-        (&early, backend("10.0.5.11:1"), ["commit", "expected \"all\" or \"majority\""]),
+        (
+            &early,
+            backend("10.0.5.11:1"),
+            ["commit: \"swfr\" cannot", "expected \"all\" or \"majority\""],
+        ),
     ] {
         assert_rejected(read(relay, &pool), &words);
     }

@@ -1,5 +1,6 @@
 //! A blocking client for the admin API.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -102,6 +103,10 @@ impl AdminClient {
 
     pub fn events(&self, after: u64, limit: usize) -> Result<Vec<EventRecord>, AdminError> {
         self.get(&format!("/v1/events?after={after}&limit={limit}"))
+    }
+
+    pub fn settings(&self) -> Result<BTreeMap<String, String>, AdminError> {
+        self.get("/v1/settings")
     }
 
     pub fn latency(&self) -> Result<LatencyReport, AdminError> {

@@ -1,5 +1,6 @@
 //! The admin API server.
 
+use std::collections::BTreeMap;
 use std::future::{Future, IntoFuture};
 use std::io;
 use std::sync::Arc;
@@ -101,6 +102,9 @@ pub trait AdminSource: Send + Sync + 'static {
     }
 
     fn latency(&self, period: LatencyPeriod) -> Result<LatencyReport, Unavailable>;
+
+    /// Returns the settings in effect by name, without credentials.
+    fn settings(&self) -> Result<BTreeMap<String, String>, Unavailable>;
 
     /// Reloads the shared keys and starts using them. With `force`, does so even if this node and its peer could no
     /// longer communicate.
@@ -249,6 +253,7 @@ pub fn router<S: AdminSource>(source: Arc<S>) -> Router {
         .route("/v1/conns", get(connections::<S>))
         .route("/v1/events", get(events::<S>))
         .route("/v1/latency", get(latency::<S>))
+        .route("/v1/settings", get(settings::<S>))
         .route("/v1/capture", get(capture::<S>))
         .route("/v1/latency/reset", post(reset_latency::<S>))
         .route("/v1/switchover", post(switchover::<S>))
@@ -271,7 +276,7 @@ async fn not_found() -> Response {
     let error =
         "unknown path: expected /v1/status, /v1/conns, /v1/events, /v1/latency, /v1/latency/reset, /v1/switchover, \
          /v1/drain, /v1/undrain, /v1/promote, /v1/backends, /v1/sticky, /v1/sticky/clear, /v1/capture, \
-         /v1/keys/reload, /v1/reload or /v1/reload/preview"
+         /v1/settings, /v1/keys/reload, /v1/reload or /v1/reload/preview"
             .to_owned();
     (StatusCode::NOT_FOUND, Json(ApiError::new(error))).into_response()
 }
@@ -309,6 +314,12 @@ async fn events<S: AdminSource>(
 /// Returns the [latency histograms](monitoring.md#latency-histograms), combined in `all` and separately in `workers`.
 async fn latency<S: AdminSource>(State(source): State<Arc<S>>) -> Response {
     respond(move || source.latency(LatencyPeriod::SinceReset)).await
+}
+
+/// Returns the settings in effect, including defaults and the hardware profile, but no credentials. Their names can
+/// change in any release.
+async fn settings<S: AdminSource>(State(source): State<Arc<S>>) -> Response {
+    respond(move || source.settings()).await
 }
 
 /// Streams a packet capture as pcapng. Out-of-range parameters are clamped. Parameters: `filter` (without `state`),

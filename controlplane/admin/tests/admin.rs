@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
+use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
@@ -52,6 +53,10 @@ impl AdminSource for Source {
             RoleCommand::Drain => Err(Unavailable("stuck".to_owned()).into()),
             RoleCommand::Undrain | RoleCommand::Promote => Ok(Accepted::NothingToDo),
         }
+    }
+
+    fn settings(&self) -> Result<BTreeMap<String, String>, Unavailable> {
+        Ok(BTreeMap::new())
     }
 
     fn latency(&self, period: admin::LatencyPeriod) -> Result<LatencyReport, Unavailable> {

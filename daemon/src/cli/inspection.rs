@@ -46,6 +46,9 @@ pub struct StatusArgs {
     /// Reset the histograms after printing them; the metrics keep their counts
     #[arg(long, requires = "latency")]
     pub reset: bool,
+    /// Print the settings in effect instead, including defaults and the hardware profile, but no credentials
+    #[arg(long, conflicts_with_all = ["check", "latency"])]
+    pub settings: bool,
 }
 
 /// Show a live view of a node's role, traffic, connections, latency, services, backends and events

@@ -29,6 +29,7 @@ pub fn build(
         protection: config.protection(),
         detection_timeout_us: config.member().stall_threshold_us(),
         idle: config.profiles.lan.idle,
+        burst_size: config.burst_size().into(),
         pending_log_bytes: WorkerConfig::DEFAULT_PENDING_LOG_BYTES,
         acceptor: Arc::default(),
         flow_cache: None,

@@ -36,6 +36,9 @@ pub struct WorkerConfig {
     /// The failure detection timeout. A longer gap between iterations of the poll loop counts as a stall.
     pub detection_timeout_us: u64,
     pub idle: Idle,
+    /// The most frames from the LAN that a primary processes in one iteration, unless it is overloaded. Values above
+    /// [`BURST`](crate::nic::BURST) act like that.
+    pub burst_size: usize,
     /// Maximum number of received log bytes waiting to be applied, per session channel.
     pub pending_log_bytes: usize,
     /// Maximum rate of a state transfer to a joining node, in bytes per second and per worker.

@@ -267,6 +267,7 @@ fn node_config(index: u8, size: Size, protection: Protection) -> WorkerConfig {
         pending_log_bytes: WorkerConfig::DEFAULT_PENDING_LOG_BYTES,
         acceptor: Arc::default(),
         flow_cache: None,
+        burst_size: worker::nic::BURST,
         transfer_bytes_per_second: WorkerConfig::DEFAULT_TRANSFER_BYTES_PER_SECOND,
         queue_frames: WorkerConfig::DEFAULT_QUEUE_FRAMES,
         gate_frames: WorkerConfig::DEFAULT_GATE_FRAMES,

@@ -1,6 +1,7 @@
 //! Fuzzes the admin API: filter expressions, HTTP requests in arbitrary chunks, and the client's parsing of responses.
 //! Each row must match either a filter or its negation, and every HTTP status must be one that the API uses.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 
 use admin::{
@@ -97,6 +98,10 @@ impl AdminSource for Source {
             text: "primary of epoch 1".to_owned(),
         };
         (1..=2).filter(|seq| *seq > after).take(limit).map(event).collect()
+    }
+
+    fn settings(&self) -> Result<BTreeMap<String, String>, Unavailable> {
+        Ok(BTreeMap::new())
     }
 
     fn latency(&self, period: admin::LatencyPeriod) -> Result<LatencyReport, Unavailable> {

@@ -176,6 +176,7 @@ impl World {
             pending_log_bytes: 0,
             acceptor: Arc::default(),
             flow_cache: None,
+            burst_size: worker::nic::BURST,
             transfer_bytes_per_second: 1 << 20,
             queue_frames: WorkerConfig::DEFAULT_QUEUE_FRAMES,
             gate_frames: 64,

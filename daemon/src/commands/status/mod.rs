@@ -38,7 +38,13 @@ pub fn status(args: &StatusArgs) -> anyhow::Result<ExitCode> {
     let client = AdminClient::new(&node_socket::choose(&args.socket)?);
     let mut previous: Option<Status> = None;
     let mut fetch = || {
-        if args.latency { latencies(&client, args) } else { state(&client, args, &mut previous) }
+        if args.latency {
+            latencies(&client, args)
+        } else if args.settings {
+            settings(&client, args)
+        } else {
+            state(&client, args, &mut previous)
+        }
     };
     let Some(seconds) = args.watch else {
         output::stdout().write_all(fetch()?.as_bytes())?;
@@ -98,6 +104,15 @@ fn state(
     };
     *previous = Some(now);
     Ok(text)
+}
+
+fn settings(client: &AdminClient, args: &StatusArgs) -> anyhow::Result<String> {
+    let settings = client.settings().map_err(|error| failure(&error))?;
+    Ok(if args.json {
+        serde_json::to_string(&settings)? + "\n"
+    } else {
+        settings.iter().map(|(key, value)| format!("{key} = {value}\n")).collect()
+    })
 }
 
 fn latencies(client: &AdminClient, args: &StatusArgs) -> anyhow::Result<String> {

@@ -11,6 +11,7 @@ mod sticky;
 pub(super) mod traffic;
 
 use std::{
+    collections::BTreeMap,
     process,
     sync::{Arc, Mutex},
     time::{Duration, Instant},
@@ -65,6 +66,8 @@ pub struct Sources {
     keys: KeySource,
     cores: Vec<u16>,
     detection_timeout_ms: u32,
+    /// The settings that only a restart changes.
+    local_settings: BTreeMap<String, String>,
     clock: MonotonicClock,
     control: WakingSender<Request>,
     /// One channel per worker and group, ordered by group.
@@ -97,6 +100,7 @@ impl Sources {
             keys,
             cores,
             detection_timeout_ms: config.cluster.detection_timeout_ms,
+            local_settings: config.local_settings(),
             clock,
             control,
             workers,
@@ -313,6 +317,12 @@ impl AdminSource for Sources {
             let totals = workers.map(|worker| send_query(worker, Query::Latency));
             Ok((totals.collect::<Result<_, _>>()?, self.clock.clone().now_us()))
         })
+    }
+
+    fn settings(&self) -> Result<BTreeMap<String, String>, Unavailable> {
+        let mut settings = self.active_config(&self.summaries()?).config.shared_settings();
+        settings.extend(self.local_settings.clone());
+        Ok(settings)
     }
 
     fn reload_keys(&self, force: bool) -> Result<KeyNames, RequestError> {

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use engine::hash::GOLDEN;
 use engine::wire::{ethernet, ipv4, ipv6};
 
-use crate::nic::{BURST, Frame};
+use crate::nic::Frame;
 
 /// The period over which flows are counted.
 const WINDOW_US: u64 = 2_000;
@@ -28,6 +28,7 @@ pub(crate) struct Moderation {
     pub is_core_shared: Arc<AtomicBool>,
     /// The pause for each pair of active flows.
     coalesce_us: u64,
+    burst_size: usize,
     window: u64,
     /// One bit for each flow hash in the current and in the previous window.
     flows: [u64; 2],
@@ -37,10 +38,11 @@ pub(crate) struct Moderation {
 }
 
 impl Moderation {
-    pub fn new(coalesce_us: u32) -> Moderation {
+    pub fn new(coalesce_us: u32, burst_size: usize) -> Moderation {
         Moderation {
             is_core_shared: Arc::new(true.into()),
             coalesce_us: coalesce_us.into(),
+            burst_size,
             window: 0,
             flows: [0; 2],
             received_us: None,
@@ -62,7 +64,8 @@ impl Moderation {
             self.flows[0] |= 1 << (u64::from(ports).wrapping_mul(GOLDEN) >> 58);
         }
         let bytes: usize = frames.iter().map(|frame| frame.bytes().len()).sum();
-        self.received_us = (frames.len() < BURST && bytes < LARGE_BURST_BYTES).then_some(now_us);
+        let is_small = frames.len() < self.burst_size && bytes < LARGE_BURST_BYTES;
+        self.received_us = is_small.then_some(now_us);
     }
 
     pub fn end_iteration(&mut self, now_us: u64) {
@@ -93,7 +96,7 @@ fn ports(frame: &[u8]) -> Option<u32> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::nic::memory::MemoryFrame;
+    use crate::nic::{BURST, memory::MemoryFrame};
 
     /// Returns the pause after an iteration of 100 µs with one frame from each of `flows` flows.
     fn pause_us(moderation: &mut Moderation, now_us: u64, flows: u8, frame_bytes: usize) -> u64 {
@@ -109,7 +112,7 @@ mod tests {
 
     #[test]
     fn pauses_only_after_small_bursts_of_many_flows_on_a_shared_core() {
-        let moderation = &mut Moderation::new(20);
+        let moderation = &mut Moderation::new(20, BURST);
         assert!((0..50).all(|nth| pause_us(moderation, nth * 100, 2, 64) == 0));
         assert_eq!(pause_us(moderation, 10_000, 20, 64), 200);
         assert_eq!(pause_us(moderation, 12_000, 1, 64), 200);
@@ -118,5 +121,6 @@ mod tests {
         assert_eq!(pause_us(moderation, 30_000, 20, 9_000), 0);
         moderation.is_core_shared.store(false, Relaxed);
         assert_eq!(pause_us(moderation, 40_000, 20, 64), 0);
+        assert_eq!(pause_us(&mut Moderation::new(20, 16), 0, 16, 64), 0);
     }
 }

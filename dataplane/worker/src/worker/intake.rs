@@ -6,6 +6,9 @@
 //! | a full burst of forwarded packets | It processes a few more bursts. |
 //! | several full bursts in a row | It also reads ahead, which measures the queue, since few drivers report its length. |
 //! | the read-ahead queue is full | It drains the NIC. The shards' segments go to their [backlogs](crate::replica::primary::backlog), and all other frames are processed at once. |
+//!
+//! With a reduced burst size, a primary always reads ahead, and takes that many frames from the queue. The driver still
+//! gets full bursts, because some receive nothing into a smaller space.
 
 use std::collections::VecDeque;
 
@@ -40,20 +43,30 @@ pub(super) struct Intake<F> {
     weight: usize,
     /// The number of consecutive bursts that were full, and partly for the shards.
     full_bursts: u32,
+    pub burst_size: usize,
     /// The number of segments that the shards had processed before the last burst.
     segments: u64,
     polled_us: u64,
 }
 
 impl<F: Frame> Intake<F> {
-    pub fn new() -> Intake<F> {
+    pub fn new(burst_size: usize) -> Intake<F> {
         let ahead = VecDeque::with_capacity(READ_AHEAD_FRAMES + BURST);
-        Intake { ahead, weight: 0, full_bursts: 0, segments: 0, polled_us: 0 }
+        let mut intake =
+            Intake { ahead, weight: 0, full_bursts: 0, burst_size, segments: 0, polled_us: 0 };
+        intake.restart_count();
+        intake
     }
 
-    fn take_burst(&mut self, into: &mut Burst<F>) {
+    /// A reduced burst size counts as permanent load, so that the usual path needs no check for it.
+    fn restart_count(&mut self) {
+        self.full_bursts =
+            if self.burst_size < BURST { FULL_BURSTS_BEFORE_READING_AHEAD } else { 0 };
+    }
+
+    fn take_burst(&mut self, limit: usize, into: &mut Burst<F>) {
         let mut bytes = 0;
-        while !into.is_full()
+        while into.len() < limit
             && bytes < FULL_BURST_BYTES
             && let Some(frame) = self.ahead.pop_front()
         {
@@ -114,18 +127,24 @@ impl<N: Nic, S: ControlPlane> Worker<N, S> {
 
     #[inline(never)]
     fn receive_under_load(&mut self, now_us: u64, frames: &mut Burst<N::Frame>) -> bool {
-        self.intake.full_bursts = 0;
-        if !self.any(Replica::is_diverting) && self.read_ahead(now_us, frames) {
+        self.intake.restart_count();
+        // Only a node that serves has backlogs, and a backup must know when a flooded frame arrived.
+        let reads_ahead = !self.any(Replica::is_diverting)
+            && self.any(|replica| replica.stepper.has_backlogs(&replica.directive));
+        if reads_ahead && self.read_ahead(now_us, frames) {
             self.groups.iter_mut().for_each(|group| group.replica.start_diverting());
         }
-        let bursts = if self.any(Replica::is_diverting) { DRAIN_BURSTS } else { 1 };
+
+        let is_diverting = self.any(Replica::is_diverting);
+        let bursts = if is_diverting { DRAIN_BURSTS } else { 1 };
+        let limit = if reads_ahead && !is_diverting { self.intake.burst_size } else { BURST };
         let max_output = self.io.ports.lan.waiting() + DRAIN_OUTPUT_FRAMES;
 
         let mut has_received = false;
         let mut is_behind = true;
         for _ in 0..bursts {
-            self.intake.take_burst(frames);
-            if frames.is_empty() {
+            self.intake.take_burst(limit, frames);
+            if frames.is_empty() && limit == BURST {
                 self.io.ports.lan.receive(now_us, frames, &mut self.io.counters);
             }
             if frames.is_empty() {
@@ -150,11 +169,6 @@ impl<N: Nic, S: ControlPlane> Worker<N, S> {
 
     /// Moves the NIC's frames to the read-ahead queue. Returns whether that is full.
     fn read_ahead(&mut self, now_us: u64, frames: &mut Burst<N::Frame>) -> bool {
-        // Only a node that serves has backlogs, and a backup must know when a flooded frame arrived.
-        if !self.any(|replica| replica.stepper.has_backlogs(&replica.directive)) {
-            return false;
-        }
-
         let intake = &mut self.intake;
         while intake.weight < READ_AHEAD_FRAMES {
             self.io.ports.lan.receive(now_us, frames, &mut self.io.counters);

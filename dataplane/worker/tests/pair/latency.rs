@@ -2,7 +2,7 @@
 
 use crate::OPEN;
 use crate::client::Workload;
-use crate::world::World;
+use crate::world::{World, shard_config};
 
 #[test]
 fn latency_is_recorded_with_and_without_the_gate() {
@@ -35,4 +35,18 @@ fn latency_is_recorded_with_and_without_the_gate() {
         standalone.rx_to_tx_ns.len() > 50 && standalone.gate_ns.is_empty(),
         "a primary without a backup should record latencies but no gate delay"
     );
+}
+
+#[test]
+fn burst_size_limits_the_segments_per_poll() {
+    let largest_batch = |burst_size| {
+        let mut world = World::customized(31, 1, [1, 1], &shard_config(), |_, config| {
+            config.burst_size = burst_size;
+        });
+        world.start(0, Workload::Echo(100_000));
+        world.run_clients();
+        world.latency(0).batch_segments.max()
+    };
+    assert!(largest_batch(32) > 2);
+    assert_eq!(largest_batch(2), 2);
 }

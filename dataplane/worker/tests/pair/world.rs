@@ -184,6 +184,7 @@ fn cluster_config(
         pending_log_bytes: 0,
         acceptor: Arc::default(),
         flow_cache: None,
+        burst_size: worker::nic::BURST,
         transfer_bytes_per_second: 20 << 20,
         queue_frames: WorkerConfig::DEFAULT_QUEUE_FRAMES,
         gate_frames: 1024,

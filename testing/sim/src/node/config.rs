@@ -109,6 +109,7 @@ pub(super) fn config(
             coalesce_us: 20,
         },
         pending_log_bytes: machine.pending_log_bytes,
+        burst_size: worker::nic::BURST,
         transfer_bytes_per_second: WorkerConfig::DEFAULT_TRANSFER_BYTES_PER_SECOND,
         gate_frames: machine.gate_frames,
         queue_frames: machine.queue_frames,
