@@ -63,7 +63,7 @@ pub struct RunResult {
     pub marks: Vec<Mark>,
     /// Failures, with one entry per kind. Empty if the run had no errors.
     pub failures: Vec<Failures>,
-    /// Only `sweep --node` measures this, in the runs before the failover.
+    /// Only `--node` measures this. The nodes record nothing for a failover.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub nodes: Vec<NodeResult>,
     #[serde(default)]
@@ -108,6 +108,9 @@ pub struct NodeResult {
     pub busy_ns: Vec<u64>,
     /// The packets that the node received on the service LAN. A GSO segment counts as one.
     pub packets: Option<u64>,
+    /// The output of `holdfast status --settings`, which has no credentials. Only a sweep's first run has it.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub settings: BTreeMap<String, String>,
 }
 
 /// Connection outcomes of a run.
@@ -307,6 +310,26 @@ impl RunResult {
         })
     }
 
+    /// Records a failure of the run as a whole.
+    pub fn fail(&mut self, text: impl Into<String>) {
+        self.failures.push(Failures { text: text.into(), count: 1 });
+    }
+
+    pub fn failure_count(&self) -> u64 {
+        self.failures.iter().fold(0, |sum, failure| sum.saturating_add(failure.count))
+    }
+
+    /// Returns the steps of the timeline that ended before the fault command started.
+    pub fn before_fault(&self) -> impl Iterator<Item = &Interval> {
+        let fault_us = self.marks.first().map_or(0, |mark| mark.at_us);
+        self.timeline.iter().filter(move |step| step.at_us + step.span_us <= fault_us)
+    }
+
+    /// Returns the longest stall before the fault command, which shows whether a pause stands out from ordinary jitter.
+    pub fn baseline_stall_us(&self) -> Option<u64> {
+        self.before_fault().filter_map(|step| step.longest_stall_us).max()
+    }
+
     /// Reads a file that contains one result or an array of results.
     ///
     /// # Errors
@@ -330,8 +353,8 @@ impl RunResult {
     }
 
     fn from_json(json: Value) -> anyhow::Result<Self> {
-        match json.get("schema").and_then(Value::as_u64) {
-            Some(schema) if schema == u64::from(SCHEMA) => {}
+        match json.get("schema") {
+            Some(schema) if *schema == SCHEMA => {}
             Some(schema) => bail!(
                 "unsupported schema {schema}: expected {SCHEMA}; use the version of holdfast-perf that wrote the \
                  file, or repeat the run"

@@ -1,8 +1,9 @@
 //! System call helpers shared by several commands.
 
-use std::io::{self, Write};
+use std::fmt::Display;
 
 use anyhow::{Context, ensure};
+pub use probe::output::print;
 use rustix::thread::{CpuSet, sched_setaffinity};
 
 /// Pins the calling thread to a core.
@@ -18,14 +19,9 @@ pub fn pin(core: u16) -> anyhow::Result<()> {
     })
 }
 
-/// Writes to standard output. A closed pipe (`… | head`) is not an error.
-pub fn print(text: &[u8]) -> anyhow::Result<()> {
-    match io::stdout().write_all(text) {
-        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
-            Err(error).context("cannot write to standard output")
-        }
-        _ => Ok(()),
-    }
+/// Writes a message of this program to standard error.
+pub fn notify(message: impl Display) {
+    probe::output::log(format_args!("holdfast-perf: {message}"));
 }
 
 /// The time that all cores of this machine have spent since it booted, in clock ticks.

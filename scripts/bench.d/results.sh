@@ -8,12 +8,13 @@ describe_session() {
     comparison_rows >"$WORK/comparisons.tsv"
     page_layout >"$WORK/page.tsv"
     jq --argjson quick "$quick" --argjson runs_each "$runs" --argjson seconds_each "$seconds" \
+        --argjson interrupted "${interrupted:-false}" \
         --arg commit "$(git -C "$REPO" rev-parse --short HEAD 2>/dev/null || echo unknown)" \
-        '{machine: ., $commit, finished: (now | todate), $quick, $runs_each, $seconds_each}' \
+        '{machine: ., $commit, finished: (now | todate), $quick, $runs_each, $seconds_each, $interrupted}' \
         "$WORK/machine.json" >"$WORK/session.json"
 }
 
-any_failure() { jq -es 'any(.error)' "$WORK/runs" >/dev/null; }
+all_succeeded() { jq -es 'any(.error) | not' "$WORK/runs" >/dev/null; }
 
 write_up() {
     # This updates the time.

@@ -53,9 +53,12 @@ start_over_kernel() {
     # A few seconds of new connections would otherwise leave all source ports in TIME-WAIT.
     lab exec client sysctl -qw net.ipv4.tcp_tw_reuse=1
 
-    LAB_EXTRA=$(print_services "$BACKEND_ADDRESS")$'\n'${LAB_EXTRA:-} lab start
+    # The restart between the failovers writes the node's file again.
+    LAB_EXTRA=$(print_services "$BACKEND_ADDRESS")$'\n'${LAB_EXTRA:-}
+    export LAB_EXTRA
+    lab start
     # shellcheck disable=SC2016
-    generator_options+=(--kernel --kill 'lab kill $(lab primary)')
+    generator_options+=(--kernel --kill 'lab kill $(lab primary)' --restart 'lab start')
 }
 
 # The generator is also the backend, because a memif has only two ends. For the same reason, it cannot reach node b.

@@ -20,11 +20,19 @@ fn report(lab: &Lab, vdev: &str, expected: &[&str]) -> Value {
         report.args(["--failover-duration", "3"]);
     }
     report.env("LAB_DIR", lab.file("")).env("LAB_DETECTION_MS", "500");
+    report.env("LAB_BURST_SIZE", "8");
     let text = harness::stdout_of(report.current_dir(lab.scratch("")));
 
     let html = String::from_utf8(lab.read("it's.html")).unwrap();
     let node = format!("Node a (primary) on {vdev}");
-    let common = [&node, "in the gate", "per poll", "PASSED", "detection timeout 500 ms"];
+    let common = [
+        &node,
+        "in the gate",
+        "per poll",
+        "PASSED",
+        "detection timeout 500 ms, commit rule all, burst size 8",
+        "forwarded 500/s",
+    ];
     for part in common.iter().chain(expected) {
         assert!(text.contains(part) && html.contains(part), "{part}: {text}");
     }
@@ -66,8 +74,11 @@ fn report_has_all_rates_and_a_verified_failover_on_both_vdevs() {
     lab.run(&["down"]);
 
     for vdev in ["net_af_packet", "net_tap"] {
-        let runs = report(&lab, vdev, &["node b took over from node a"]);
-        assert!(count(&runs[2]["stalls"]["max_us"]) >= 400_000, "the primary was not killed");
+        let runs =
+            report(&lab, vdev, &["node b took over from node a", "node a took over from node b"]);
+        for failover in [&runs[2], &runs[5]] {
+            assert!(count(&failover["stalls"]["max_us"]) >= 400_000, "the primary was not killed");
+        }
     }
 }
 

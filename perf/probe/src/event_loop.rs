@@ -269,12 +269,12 @@ impl Live {
             let rate = (bytes - self.last_bytes) as f64 * 8.0 / elapsed_us as f64;
             let longest_us = connections().map(|c| c.record.stall.longest(now_us).length_us).max();
             let current_us = connections().map(|c| c.record.stall.current(now_us).length_us).max();
-            eprintln!(
+            crate::output::log(format!(
                 "{:8.1} s  {rate:10.2} Mbit/s  longest stall {:8.1} ms  waiting {:8.1} ms",
                 now_us as f64 / 1e6,
                 longest_us.unwrap_or(0) as f64 / 1e3,
                 current_us.unwrap_or(0) as f64 / 1e3,
-            );
+            ));
             (self.last_us, self.last_bytes) = (now_us, bytes);
             self.next_us = now_us + LIVE_US;
         }

@@ -10,6 +10,7 @@ mod clock;
 mod connection;
 mod event_loop;
 mod latency;
+pub mod output;
 mod pace;
 mod stall;
 mod stdin;
@@ -76,7 +77,7 @@ pub fn run(command: &Command) -> anyhow::Result<ExitCode> {
             drive("connect", plan(&args.common, opening), |i| ping::Ping::once(args, i))
         }
         Command::Meter(args) => {
-            Ok(stdin::run(args).context("cannot read standard input")?.report(args.json))
+            stdin::run(args).context("cannot read standard input")?.report(args.json)
         }
     }
 }
@@ -115,6 +116,5 @@ fn drive<C: Client>(
     event_loop::run(&mut clients, &mut shared, clock, &plan).context("the run was aborted")?;
     let used = clients.iter().filter(|(_, connection)| !connection.was_never_used());
     let records: Vec<_> = used.map(|(_, connection)| &connection.record).collect();
-    Ok(Verdict::of(name, target.to_string(), clock, &records, shared.latency.summary())
-        .report(json))
+    Verdict::of(name, target.to_string(), clock, &records, shared.latency.summary()).report(json)
 }

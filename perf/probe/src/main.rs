@@ -7,7 +7,7 @@ use probe::cli::{EXIT_USAGE, Probe};
 
 fn main() -> ExitCode {
     probe::run(&Probe::parse().command).unwrap_or_else(|error| {
-        eprintln!("holdfast-probe: {error:#}");
+        probe::output::log(format!("holdfast-probe: {error:#}"));
         ExitCode::from(EXIT_USAGE)
     })
 }

@@ -113,14 +113,13 @@ impl Verdict {
     }
 
     /// Prints the verdict to standard output and returns the corresponding exit code.
-    pub fn report(&self, json: bool) -> ExitCode {
-        if json {
-            let text = serde_json::to_string(self).expect("verdict is serializable as JSON");
-            println!("{text}");
-        } else {
-            print!("{}", self.text());
-        }
-        if self.ok { ExitCode::SUCCESS } else { ExitCode::from(EXIT_FAILURE) }
+    ///
+    /// # Errors
+    /// Fails if standard output cannot be written.
+    pub fn report(&self, json: bool) -> anyhow::Result<ExitCode> {
+        let text = if json { serde_json::to_string(self)? + "\n" } else { self.text() };
+        crate::output::print(text.as_bytes())?;
+        Ok(if self.ok { ExitCode::SUCCESS } else { ExitCode::from(EXIT_FAILURE) })
     }
 
     fn text(&self) -> String {

@@ -175,6 +175,11 @@ pub struct CommonArgs {
     /// Abort the run if the target does not respond for this long
     #[arg(long, value_name = "SECONDS", value_parser = seconds, default_value = "15")]
     pub timeout: Duration,
+    /// Shell command that runs `holdfast` on a node, such as 'ssh left holdfast'; repeat it for each node
+    ///
+    /// The result then includes the node's settings and histograms, which `report` compares.
+    #[arg(long, value_name = "COMMAND")]
+    pub node: Vec<String>,
     #[command(flatten)]
     pub output: OutputArgs,
     #[command(flatten)]
@@ -197,7 +202,7 @@ pub struct OutputArgs {
     /// Write a self-contained HTML report
     #[arg(long, value_name = "FILE")]
     pub html: Option<PathBuf>,
-    /// Name of the run in plots and reports
+    /// Name of the run in plots and reports; give repetitions the same name
     #[arg(long, value_name = "TEXT")]
     pub label: Option<String>,
     /// Suppress the progress bar and the summary

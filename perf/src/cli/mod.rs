@@ -24,8 +24,8 @@ use crate::wire::{self, WireArgs};
 /// Every received byte is verified. At a fixed rate, latency is measured from each request's scheduled time rather than
 /// its actual send time, so server pauses show up in the results.
 ///
-/// Exit codes: 0 = success, 1 = a connection failed, data was corrupted or the target did not respond (partial results
-/// are printed), 2 = usage error or insufficient host resources.
+/// Exit codes: 0 = success, 1 = a connection failed, data was corrupted, the target did not respond, the run was
+/// interrupted or a failover did not happen (partial results are printed), 2 = usage error or insufficient host resources.
 #[derive(Debug, Parser)]
 #[command(name = "holdfast-perf", version)]
 pub struct Cli {
@@ -65,6 +65,9 @@ pub enum Command {
     ///
     /// Each connection's longest time without progress is recorded in a histogram. The timeline shows when the command
     /// started.
+    ///
+    /// The run fails unless the failover was observed: with --node, as a change of the primary, and otherwise as a pause
+    /// that is at least 10 ms long, and twice as long as any before the command.
     #[command(
         after_help = "Example: holdfast-perf failover --command 'ip netns exec a kill -9 7' \
         --at 3 -- rpc --kernel --target 10.77.0.100:7 -n 100 --duration 6"
@@ -76,7 +79,7 @@ pub enum Command {
     /// measures the maximum rates of each --service. Finally, it sends a moderate rate while the kill command runs.
     ///
     /// The sweep stops at the first run that fails. It exits with code 1 if a connection was lost, data was corrupted,
-    /// or the kill command failed or did not change the primary, and still writes the partial results.
+    /// it was interrupted, or the kill command caused no failover, and still writes the partial results.
     #[command(after_help = "Example: holdfast-perf sweep --kernel --target 10.77.0.100:7 \
         --node 'ssh left holdfast' --node 'ssh right holdfast' \
         --kill 'ssh left systemctl kill -s KILL holdfast' --html report.html")]
@@ -119,7 +122,7 @@ pub fn main() -> ExitCode {
         load => run::without_fault(load),
     };
     outcome.unwrap_or_else(|error| {
-        eprintln!("holdfast-perf: {error:#}");
+        crate::system::notify(format!("{error:#}"));
         ExitCode::from(if error.is::<Unreachable>() { EXIT_FAILURE } else { EXIT_USAGE })
     })
 }

@@ -20,10 +20,18 @@ pub struct SweepArgs {
     pub kill: Option<String>,
     /// Shell command that runs `holdfast` on a node, such as 'ssh left holdfast'; repeat it for each node
     ///
-    /// The sweep appends `status` and its options. It adds the node's load and histograms to the report, and verifies
-    /// that the kill changed the primary. To select a socket, use 'HOLDFAST_SOCKET=PATH holdfast'.
+    /// The sweep appends `status` and its options. It adds the node's settings, load and histograms to the report, and
+    /// verifies that the kill changed the primary. To select a socket, use 'HOLDFAST_SOCKET=PATH holdfast'.
     #[arg(long, value_name = "COMMAND")]
     pub node: Vec<String>,
+    /// Also run the closed loop, the steps and the failover on this port of the target's address; can be repeated
+    ///
+    /// With --kill, each port gets its own failover, which requires --restart.
+    #[arg(long, value_name = "NAME=PORT", value_parser = one_port)]
+    pub also: Vec<Service>,
+    /// Shell command that starts the killed node again between two failovers
+    #[arg(long, value_name = "COMMAND", requires_all = ["kill", "node", "also"])]
+    pub restart: Option<String>,
     /// Also measure the maximum rates of a service at the target's address; repeat it for each service
     ///
     /// The first port gets requests and new connections. The other two are optional, get an upload and a download,
@@ -45,7 +53,7 @@ pub struct SweepArgs {
     /// File for the results of all runs, which `report` can read; `-` is standard output
     #[arg(long, value_name = "FILE")]
     pub json: Option<PathBuf>,
-    /// Name of the sweep in the report and the results
+    /// Name of the sweep in the report and the results; give repetitions the same name
     #[arg(long, value_name = "TEXT")]
     pub label: Option<String>,
     /// Comma-separated request rates of the steps, which run in ascending order [default: 10, 25, 50, 75, 90 and 100 % of the maximum]
@@ -106,6 +114,11 @@ impl FromStr for Service {
         };
         parse().ok_or_else(|| "expected a name and one or three ports, such as web=7,9,19".into())
     }
+}
+
+fn one_port(text: &str) -> Result<Service, String> {
+    let service = text.parse().ok().filter(|service: &Service| service.bulk.is_none());
+    service.ok_or_else(|| "expected a name and a port, such as forwarded=1007".to_owned())
 }
 
 /// Parses a duration that covers at least one step of the timeline.

@@ -10,13 +10,15 @@ use super::context::{Context, Counts};
 use super::errors::{RunError, Tally};
 use super::meter::{Meter, Phase};
 use super::opening::Opening;
-use super::transport::{Events, Failure, Notice, Transport};
+use super::transport::{Events, Failure, Notice, Stream, Transport};
 use super::workload::Workload;
 
 /// Length of one timeline step.
 pub const STEP_NS: u64 = 100_000_000;
 /// Maximum time to wait for outstanding responses.
 const DRAIN_NS: u64 = 2_000_000_000;
+/// Maximum time to wait for the target to close its side of the connections.
+const CLOSE_NS: u64 = 1_000_000_000;
 /// Number of connections to reset between polls during shutdown.
 const RESET_BATCH: u32 = 64;
 /// Maximum time to wait for the final packets to be sent.
@@ -39,6 +41,8 @@ pub struct Plan {
     pub duration_ns: Option<u64>,
     /// The run is aborted if the target does not respond for this long.
     pub timeout_ns: u64,
+    /// Whether the connections end with a FIN instead of a RST.
+    pub closes: bool,
 }
 
 /// A point at which the threads wait for each other, so that the target can be read in between.
@@ -265,7 +269,7 @@ impl<T: Transport, W: Workload> Run<'_, T, W> {
             }
         }
 
-        // Take the counts now, because the resets below close all connections.
+        // Take the counts now, because all connections end below.
         let counts = self.context.counts;
         let requested = match self.workload.connections() {
             0 => counts.attempted,
@@ -275,6 +279,9 @@ impl<T: Transport, W: Workload> Run<'_, T, W> {
         self.context.tally.add_many(RunError::NoResponse, missing, None);
 
         self.enter(Phase::Draining);
+        if self.plan.closes && matches!(stop_reason, None | Some(StopReason::Interrupted)) {
+            stop_reason = self.close_all().err().or(stop_reason);
+        }
         if !matches!(stop_reason, Some(StopReason::TransportFailed(_))) {
             self.reset_all();
         }
@@ -299,7 +306,37 @@ impl<T: Transport, W: Workload> Run<'_, T, W> {
         (outcome, self.context.transport)
     }
 
-    /// Resets all connections so that their ports are free on both sides for the next run.
+    /// Closes the connections as an ordinary client does, so that the target logs no abnormal ends. How the target
+    /// responds is no longer part of the result.
+    fn close_all(&mut self) -> Result<(), StopReason> {
+        let context = &mut self.context;
+        for index in 0..context.index_limit() {
+            if context.is_open(index)
+                && let Some(mut stream) = context.transport.stream(index)
+            {
+                stream.shut_down();
+            }
+        }
+
+        let deadline_ns = self.now() + CLOSE_NS;
+        while self.context.counts.open > 0 && self.now() < deadline_ns {
+            self.notices.clear();
+            let context = &mut self.context;
+            let polled = context.transport.poll(deadline_ns, &mut self.notices);
+            polled.map_err(StopReason::TransportFailed)?;
+
+            for notice in self.notices.drain(..) {
+                if notice.events.intersects(Events::CLOSED) {
+                    context.update_counts(Notice { failure: None, ..notice });
+                } else if let Some(mut stream) = context.transport.stream(notice.index) {
+                    stream.read(|_| {});
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Resets the remaining connections so that their ports are free on both sides for the next run.
     fn reset_all(&mut self) {
         for index in 0..self.context.index_limit() {
             if self.context.is_open(index) || self.context.is_pending(index) {

@@ -21,6 +21,8 @@ use crate::load::workload::rpc::{self, Pace};
 const DEFAULT_DURATION: Duration = Duration::from_secs(10);
 /// Maximum number of outstanding requests across all connections. Their timestamps occupy 2 GiB.
 const MAX_IN_FLIGHT: u64 = 1 << 28;
+/// A run with more connections resets them, because TIME-WAIT would leave the next runs too few source ports.
+const MAX_CLOSED: u32 = 1_000;
 
 /// A workload with everything needed to run it.
 #[derive(Debug)]
@@ -130,7 +132,7 @@ pub fn rpc_job(args: RpcArgs, verifies: bool) -> anyhow::Result<Job> {
     Ok(Job {
         command: "rpc",
         load: Load::Rpc(config, exchange(&args.exchange, target, false)),
-        plan: plan(duration, Some(&args.opening), &args.common),
+        plan: plan(duration, Some(&args.opening), &args.common, args.connections <= MAX_CLOSED),
         goal: goal(duration, args.length.count),
         connections: args.connections,
         parameters,
@@ -154,7 +156,12 @@ fn idle_job(args: IdleArgs) -> anyhow::Result<Job> {
     Ok(Job {
         command: "idle",
         load: Load::Rpc(config, exchange(&args.exchange, target, false)),
-        plan: plan(Some(args.hold), Some(&args.opening), &args.common),
+        plan: plan(
+            Some(args.hold),
+            Some(&args.opening),
+            &args.common,
+            args.connections <= MAX_CLOSED,
+        ),
         goal: Goal::Time(args.hold),
         connections: args.connections,
         parameters,
@@ -169,10 +176,12 @@ pub fn bulk_job(args: BulkArgs) -> Job {
         _ => (Direction::Both, "both"),
     };
     let duration = duration(args.duration, args.bytes);
+    // Only a reset stops an endless download.
+    let closes = !args.down && args.streams <= MAX_CLOSED;
     Job {
         command: "bulk",
         load: Load::Bulk { direction, streams: args.streams, bytes: args.bytes },
-        plan: plan(duration, Some(&args.opening), &args.common),
+        plan: plan(duration, Some(&args.opening), &args.common, closes),
         goal: goal(duration, None),
         connections: args.streams,
         parameters: json!({
@@ -201,7 +210,7 @@ pub fn crr_job(args: CrrArgs) -> Job {
     Job {
         command: "crr",
         load: Load::Crr(config, exchange(&args.exchange, target, true)),
-        plan: plan(duration, None, &args.common),
+        plan: plan(duration, None, &args.common, false),
         goal: goal(duration, args.length.count),
         connections: args.concurrent,
         parameters,
@@ -236,12 +245,18 @@ fn goal(duration: Option<Duration>, count: Option<u64>) -> Goal {
     }
 }
 
-fn plan(duration: Option<Duration>, opening: Option<&OpeningArgs>, common: &CommonArgs) -> Plan {
+fn plan(
+    duration: Option<Duration>,
+    opening: Option<&OpeningArgs>,
+    common: &CommonArgs,
+    closes: bool,
+) -> Plan {
     Plan {
         ramp_ns: opening.map_or(0, |opening| nanos(opening.ramp)),
         handshakes: opening.map_or(1, |opening| opening.handshakes),
         duration_ns: duration.map(nanos),
         timeout_ns: nanos(common.timeout),
+        closes,
     }
 }
 

@@ -1,11 +1,11 @@
 //! Runs a workload: sets it up from the command line, executes it, and writes the result.
 
 use std::ffi::OsStr;
-use std::io::{self, Write};
 use std::path::Path;
 use std::process::ExitCode;
+use std::slice;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context, bail, ensure};
 use clap::Parser;
@@ -14,17 +14,20 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 use crate::backend::Backend;
 use crate::cli::load::{FailoverArgs, OutputArgs};
 use crate::cli::{Cli, Command, EXIT_FAILURE, EXIT_USAGE};
-use crate::load::driver::{Gate, Outcome, StopReason};
+use crate::load::driver::{Outcome, StopReason};
 use crate::load::failover::FaultCommand;
 use crate::load::job::Job;
+use crate::load::nodes::{Nodes, Readings};
 use crate::load::recorder::{self, Recorded};
 use crate::load::threads::{self, Measured};
 use crate::load::transport::Failure;
-use crate::report::{self, Outputs, summary, unit::Unit};
+use crate::report::{self, Outputs, summary, sweep::Takeover, unit::Unit};
 use crate::result::{Connections, GeneratorLoad, LatencySummary, Mark, RunResult, StallSummary};
+use crate::system::{notify, print};
 
 /// A generator that misses a deadline by this much has visibly distorted the latencies.
 const LATE_WARNING_NS: u64 = 50_000_000;
+pub(super) const INTERRUPTED: &str = "interrupted; the results are partial";
 
 /// Runs the workload of a subcommand.
 ///
@@ -38,7 +41,7 @@ pub fn without_fault(command: Command) -> anyhow::Result<ExitCode> {
 /// Runs the workload given to `failover` and injects the fault while it runs.
 ///
 /// # Errors
-/// Fails if the options are invalid, the host lacks a required resource, or the fault command fails.
+/// Fails if the options are invalid or the host lacks a required resource.
 pub fn with_fault(args: &FailoverArgs) -> anyhow::Result<ExitCode> {
     let name = "holdfast-perf failover --".to_owned();
     let cli = Cli::try_parse_from([name].iter().chain(&args.load)).unwrap_or_else(|e| e.exit());
@@ -53,24 +56,24 @@ pub fn with_fault(args: &FailoverArgs) -> anyhow::Result<ExitCode> {
             duration_ns as f64 / 1e9
         );
     }
-    let mut fault = FaultCommand::new(&args.command, args.at);
-    let code = execute(&job, Some(&mut fault))?;
-    fault.wait()?;
-    Ok(code)
+    execute(&job, Some(FaultCommand::new(&args.command, args.at)))
 }
 
-fn execute(job: &Job, fault: Option<&mut FaultCommand>) -> anyhow::Result<ExitCode> {
-    check_outputs(&job.common.output)?;
+fn execute(job: &Job, fault: Option<FaultCommand>) -> anyhow::Result<ExitCode> {
+    let common = &job.common;
+    check_outputs(&common.output)?;
     job.check_threads()?;
+    let nodes = Nodes::new(&common.node, common.timeout)?;
     let interrupted = interrupt_flag()?;
-    let mut backend = Backend::open(&job.common.backend, job.common.target, job.connections)?;
+    let mut backend = Backend::open(&common.backend, common.target, job.connections)?;
 
-    let Finished { result, recorded, warnings, stop_reason } =
-        measure(&mut backend, job, fault, &interrupted, drop)?;
-    output(&result, recorded, &warnings, &job.common.output)?;
+    let Finished { mut result, recorded, warnings, stop_reason, .. } =
+        measure(&mut backend, job, fault, &nodes, &interrupted)?;
+    nodes.describe(&mut result);
+    output(&result, recorded, &warnings, &common.output)?;
     Ok(match stop_reason {
         Some(StopReason::TransportFailed(_)) => ExitCode::from(EXIT_USAGE),
-        None | Some(StopReason::Interrupted) if result.failures.is_empty() => ExitCode::SUCCESS,
+        None if result.failures.is_empty() => ExitCode::SUCCESS,
         _ => ExitCode::from(EXIT_FAILURE),
     })
 }
@@ -81,27 +84,50 @@ pub(super) struct Finished {
     pub recorded: Recorded,
     pub warnings: Vec<String>,
     pub stop_reason: Option<StopReason>,
+    pub takeover: Takeover,
 }
 
-/// Runs a job. `at_gate` is called just before and just after the measurement.
+/// Runs a job. Everything that makes its figures invalid is among the result's failures, so that every report has it.
 pub(super) fn measure(
     backend: &mut Backend,
     job: &Job,
-    fault: Option<&mut FaultCommand>,
+    mut fault: Option<FaultCommand>,
+    nodes: &Nodes<'_>,
     interrupted: &AtomicBool,
-    at_gate: impl FnMut(Gate),
 ) -> anyhow::Result<Finished> {
-    let with_stalls = fault.is_some();
-    let measured = threads::run(backend, job, fault, interrupted, at_gate)?;
+    let has_fault = fault.is_some();
+    let before = if has_fault { nodes.await_sync(interrupted)? } else { Vec::new() };
+    let mut readings = Readings::default();
+    let at_gate = |gate| {
+        if !has_fault {
+            readings.take(gate, nodes);
+        }
+    };
+    let measured = threads::run(backend, job, fault.as_mut(), interrupted, at_gate)?;
 
-    let result = result(job, &measured, with_stalls)?;
+    let mut result = result(job, &measured, has_fault)?;
     let Measured { outcome, recorded, local_endpoints, .. } = measured;
+    readings.complete(&mut result, interrupted);
+    if let Some(StopReason::TransportFailed(error)) = &outcome.stop_reason {
+        result.fail(format!("the transport failed: {error:#}; results are partial"));
+    }
+
+    let verdict = fault.map(|fault| fault.verify(&result, nodes, &before));
+    let mut takeover = Takeover::Missing;
+    match verdict {
+        // An interrupt cancels the command, and one from a terminal also ends a running command.
+        _ if interrupted.load(Ordering::Relaxed) => result.fail(INTERRUPTED),
+        Some(Err(error)) => result.fail(format!("{error:#}")),
+        Some(Ok(observed)) => takeover = observed,
+        None => {}
+    }
+
     let mut warnings = warnings(&outcome, &local_endpoints);
     if outcome.late_ns >= LATE_WARNING_NS && result.latency_ns.is_some() {
         let late = Unit::Nanoseconds.format(outcome.late_ns as f64);
         warnings.push(format!("the generator was up to {late} late, which the latencies include"));
     }
-    Ok(Finished { result, recorded, warnings, stop_reason: outcome.stop_reason })
+    Ok(Finished { result, recorded, warnings, stop_reason: outcome.stop_reason, takeover })
 }
 
 /// Returns a flag that is set on SIGINT or SIGTERM. A second signal terminates the process immediately.
@@ -161,8 +187,7 @@ fn result(job: &Job, measured: &Measured, with_stalls: bool) -> anyhow::Result<R
 fn warnings(outcome: &Outcome, local_endpoints: &str) -> Vec<String> {
     let mut warnings = outcome.warnings.clone();
     warnings.extend(match &outcome.stop_reason {
-        None => None,
-        Some(StopReason::Interrupted) => Some("run interrupted; results are partial".to_owned()),
+        None | Some(StopReason::Interrupted | StopReason::TransportFailed(_)) => None,
         Some(StopReason::NoConnection) if outcome.counts.opened == 0 => {
             Some("no connection could be opened".to_owned())
         }
@@ -176,9 +201,6 @@ fn warnings(outcome: &Outcome, local_endpoints: &str) -> Vec<String> {
             "ran out of local addresses and ports ({local_endpoints}); results are partial"
         )),
         Some(StopReason::Exhausted(failure)) => Some(format!("{failure}; results are partial")),
-        Some(StopReason::TransportFailed(error)) => {
-            Some(format!("the transport failed: {error:#}; results are partial"))
-        }
     });
     warnings
 }
@@ -212,33 +234,31 @@ fn output(
 ) -> anyhow::Result<()> {
     let to_standard_output = output.json.as_deref().is_some_and(is_standard_output);
     if !to_standard_output && !output.quiet {
-        io::stdout().write_all(summary::text(result).as_bytes())?;
+        print(summary::text(result).as_bytes())?;
     }
     for failure in result.failures.iter().filter(|_| to_standard_output || output.quiet) {
-        eprintln!("holdfast-perf: {} x {}", failure.count, failure.text);
+        notify(format!("{} x {}", failure.count, failure.text));
     }
     for remark in warnings {
-        eprintln!("holdfast-perf: {remark}");
+        notify(remark);
     }
     if let Some(path) = &output.json {
         let json = serde_json::to_string_pretty(result)? + "\n";
         match is_standard_output(path) {
-            true => io::stdout().write_all(json.as_bytes())?,
-            false => std::fs::write(path, json)
-                .with_context(|| format!("cannot write {}", path.display()))?,
+            true => print(json.as_bytes())?,
+            false => report::save(path, json.as_bytes())?,
         }
     }
     if let Some(path) = &output.hlog {
         match recorded.lines.is_empty() {
-            true => eprintln!(
-                "holdfast-perf: skipped writing {}: no latency was measured",
-                path.display()
-            ),
-            false => report::write_hlog(path, log_entries(result, recorded))?,
+            true => notify(format!("skipped writing {}: no latency was measured", path.display())),
+            false => {
+                report::write_hlog(path, log_entries(result, recorded), slice::from_ref(result))?
+            }
         }
     }
     let outputs = Outputs { html: output.html.as_deref(), plot: output.plot.as_deref() };
-    report::write(std::slice::from_ref(result), &[], &outputs)
+    report::write(vec![result.clone()], Vec::new(), &outputs)
 }
 
 fn log_entries(result: &RunResult, recorded: Recorded) -> Vec<report::Entry> {

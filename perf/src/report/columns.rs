@@ -116,8 +116,7 @@ impl Table {
 
 impl Figure for Table {
     fn layout(&self) -> (Header<'_>, usize) {
-        let labels = self.names.iter().map(String::as_str).collect();
-        (Header { title: &self.title, labels }, self.panels.len())
+        (Header { title: &self.title, labels: self.names.clone() }, self.panels.len())
     }
 
     fn draw_panel<B: DrawingBackend>(&self, panel: usize, area: &Area<B>) -> anyhow::Result<()> {

@@ -6,22 +6,25 @@ use std::{
     process::ExitCode,
 };
 
-use anyhow::{Context, bail};
+use anyhow::{Context, ensure};
 use clap::Args;
 
 use super::{
-    compare,
-    group::{self, Group},
-    hlog, html,
+    compare::Comparison,
+    group, hlog, html,
     panel::Panel,
     plot::{Figure, Plot},
+    problems,
+    sides::{self, File},
+    table::lines,
 };
 use crate::{result::RunResult, system};
 
 /// Arguments of `report`.
 #[derive(Debug, Args)]
 pub struct ReportArgs {
-    /// Result files written with --json; runs with the same label are treated as repetitions of one measurement
+    /// Result files written with --json; runs or sweeps with the same label and settings are repetitions, and
+    /// those without a label are named after their file
     #[arg(required = true, value_name = "RESULT.json")]
     pub results: Vec<PathBuf>,
     /// Write a self-contained HTML report
@@ -33,7 +36,7 @@ pub struct ReportArgs {
     /// Write the latencies as an HdrHistogram log, one line per run
     #[arg(long, value_name = "FILE")]
     pub hlog: Option<PathBuf>,
-    /// Compare the other results against those in the first file
+    /// Print only the comparisons, with the first file as the baseline
     #[arg(long)]
     pub compare: bool,
     /// Accept results from different machines
@@ -60,42 +63,94 @@ pub fn plot_path(path: &str) -> Result<PathBuf, String> {
     }
 }
 
-/// Reads the results, prints them as a table, and writes the requested files.
+/// Results that are ready to be shown in any format.
+#[derive(Default)]
+pub struct Report {
+    /// Each label names one side, and the step for a sweep.
+    pub results: Vec<RunResult>,
+    pub comparisons: Vec<Comparison>,
+    /// The failures and the warnings.
+    pub problems: Vec<String>,
+}
+
+/// Reads the results, prints their tables, and writes the requested files.
 ///
 /// # Errors
 /// Fails if a file cannot be read or written, if an input is not a valid result, or if the results come from different
 /// machines and `--force` is not set.
 pub fn run(args: &ReportArgs) -> anyhow::Result<ExitCode> {
-    let files: Vec<Vec<RunResult>> =
-        args.results.iter().map(|path| RunResult::read_file(path)).collect::<Result<_, _>>()?;
-    let results = files.concat();
-    let warnings = different_machines(&results);
-    if !warnings.is_empty() && !args.force {
-        bail!(
-            "cannot compare results from different machines:\n  {}\nuse --force to combine them anyway",
-            warnings.join("\n  ")
-        );
-    }
-    let mut text: String = warnings.iter().map(|warning| format!("warning: {warning}\n")).collect();
-    if args.compare {
-        let Some((base, rest)) = files.split_first().filter(|(_, rest)| !rest.is_empty()) else {
-            bail!("--compare requires a second file to compare against the first");
-        };
-        text.push_str(&comparison(base, &rest.concat())?);
-    } else {
-        text.push_str(&group::table(&group::groups(&results)).transposed().to_text());
-    }
-    // Print the table first, so that the numbers are shown even if writing a file fails.
-    system::print(text.as_bytes())?;
-    write(
-        &results,
-        &warnings,
-        &Outputs { html: args.html.as_deref(), plot: args.plot.as_deref() },
-    )?;
+    let report = Report::read(args)?;
+    // Print the tables first, so that the numbers are shown even if writing a file fails.
+    system::print(report.text(!args.compare).as_bytes())?;
+
+    report.write(&Outputs { html: args.html.as_deref(), plot: args.plot.as_deref() })?;
     if let Some(path) = &args.hlog {
-        write_hlog(path, hlog::entries(&results)?)?;
+        write_hlog(path, hlog::entries(&report.results)?, &report.results)?;
     }
     Ok(ExitCode::SUCCESS)
+}
+
+impl Report {
+    fn read(args: &ReportArgs) -> anyhow::Result<Report> {
+        ensure!(
+            !args.compare || args.results.len() > 1,
+            "--compare requires a second file to compare against the first"
+        );
+        let mut files = Vec::new();
+        for path in &args.results {
+            let name = path.display().to_string();
+            let name = name.strip_suffix(".json").unwrap_or(&name).to_owned();
+            files.push(File { name, runs: RunResult::read_file(path)? });
+        }
+
+        let mut report = Report::new(&files, args.compare);
+        let machines = different_machines(&report.results);
+        ensure!(
+            machines.is_empty() || args.force,
+            "cannot compare results from different machines:\n  {}\nuse --force to combine them anyway",
+            machines.join("\n  ")
+        );
+        ensure!(
+            !args.compare || !report.comparisons.is_empty(),
+            "nothing to compare: no other file has results of the same subcommand as {}",
+            args.results[0].display()
+        );
+        report.problems.extend(machines.iter().map(|machines| format!("WARNING: {machines}")));
+        Ok(report)
+    }
+
+    fn new(files: &[File], against_first_file: bool) -> Report {
+        let sides = sides::of(files, against_first_file);
+        let pairs = sides::pairs(&sides, against_first_file);
+        let comparisons = pairs.into_iter().map(|(base, new)| Comparison::new(base, new)).collect();
+
+        let results = Vec::from_iter(sides.into_iter().flat_map(|side| side.runs));
+        Report { problems: problems::of(&results), results, comparisons }
+    }
+
+    fn text(&self, with_summary: bool) -> String {
+        let summary = with_summary.then(|| group::table(&group::groups(&self.results)).to_text());
+        let mut parts = Vec::from_iter(summary);
+        parts.extend(self.comparisons.iter().map(Comparison::text));
+        parts.extend((!self.problems.is_empty()).then(|| lines(&self.problems)));
+        parts.join("\n")
+    }
+
+    fn write(&self, outputs: &Outputs<'_>) -> anyhow::Result<()> {
+        if let Some(path) = outputs.html {
+            save(path, html::html(self)?.as_bytes())?;
+        }
+        if let Some(path) = outputs.plot {
+            let groups = group::groups(&self.results);
+            let panels = Panel::of(&groups);
+            let title = match &groups[..] {
+                [one] => one.runs[0].command.clone(),
+                _ => String::new(),
+            };
+            Plot { title: &title, groups: &groups, panels }.save(path)?;
+        }
+        Ok(())
+    }
 }
 
 fn different_machines(results: &[RunResult]) -> Vec<String> {
@@ -115,58 +170,30 @@ fn different_machines(results: &[RunResult]) -> Vec<String> {
     warnings
 }
 
-fn comparison(base: &[RunResult], new: &[RunResult]) -> anyhow::Result<String> {
-    let (base, new) = (group::groups(base), group::groups(new));
-    let pairs = compare::pairs(&base, &new);
-    if pairs.is_empty() {
-        let labels = |groups: &[Group<'_>]| {
-            let names =
-                groups.iter().map(|group| format!("{} ({})", group.label, group.runs[0].command));
-            names.collect::<Vec<_>>().join(", ")
-        };
-        bail!(
-            "nothing to compare: the first file ({}) and the other files ({}) have no runs with the same label and \
-             command",
-            labels(&base),
-            labels(&new)
-        );
-    }
-    let tables: Vec<String> =
-        pairs.iter().map(|(base, new)| compare::ratios(base, new).to_text()).collect();
-    Ok(tables.join("\n"))
-}
-
-/// Writes the HTML report and the plot, if requested.
+/// Writes the HTML report and the plot of unrelated runs, if requested. `problems` adds to their own.
 ///
 /// # Errors
 /// Fails if a file cannot be written or a histogram in the results is corrupt.
 pub fn write(
-    results: &[RunResult],
-    warnings: &[String],
+    results: Vec<RunResult>,
+    mut problems: Vec<String>,
     outputs: &Outputs<'_>,
 ) -> anyhow::Result<()> {
-    if let Some(path) = outputs.html {
-        save(path, html::html(results, warnings)?.as_bytes())?;
-    }
-    if let Some(path) = outputs.plot {
-        let groups = group::groups(results);
-        let panels = Panel::of(&groups);
-        let title = match &groups[..] {
-            [one] => one.runs[0].command.clone(),
-            _ => String::new(),
-        };
-        Plot { title: &title, groups: &groups, panels }.save(path)?;
-    }
-    Ok(())
+    problems.extend(problems::of(&results));
+    Report { results, comparisons: Vec::new(), problems }.write(outputs)
 }
 
-/// Writes an `HdrHistogram` log.
+/// Writes an `HdrHistogram` log, with the problems of `results` as comments.
 ///
 /// # Errors
 /// Fails if there are no entries or the file cannot be written.
-pub fn write_hlog(path: &Path, entries: Vec<hlog::Entry>) -> anyhow::Result<()> {
+pub fn write_hlog(
+    path: &Path,
+    entries: Vec<hlog::Entry>,
+    results: &[RunResult],
+) -> anyhow::Result<()> {
     let mut log = Vec::new();
-    hlog::write(&mut log, entries)?;
+    hlog::write(&mut log, entries, &lines(&problems::of(results)))?;
     save(path, &log)
 }
 

@@ -1,116 +1,133 @@
-//! Compares results of the same measurement.
+//! Compares two sides: their settings, their failures and their figures.
 
 use super::{
-    group::{Group, METRICS},
-    table::Table,
+    group::{self, Group, Metric, OFFERED},
+    sides::Side,
+    spread::Difference,
+    table::{Table, lines},
 };
 
-/// Returns a table with the ratio of each metric that both groups have. A ratio above 1 means that `new` is higher. A
-/// verdict is included only if both groups measured the metric more than once.
-pub fn ratios(base: &Group<'_>, new: &Group<'_>) -> Table {
-    let mut table = Table::new([
-        "metric".to_owned(),
-        base.label.clone(),
-        new.label.clone(),
-        "ratio".to_owned(),
-        String::from("verdict"),
-    ]);
-    for metric in &METRICS {
-        let (Some(before), Some(after)) = (base.spread(metric), new.spread(metric)) else {
-            continue;
-        };
-        let ratio = after.median / before.median;
-        let disjoint = after.min > before.max || after.max < before.min;
-        let better = (after.median > before.median) == metric.higher_is_better;
-        let verdict = match (disjoint, better) {
-            // A single run has no spread, so no verdict is possible.
-            _ if before.runs < 2 || after.runs < 2 => "",
-            (false, _) => "within the spread",
-            (true, true) => "better",
-            (true, false) => "worse",
-        };
-        table.rows.push(vec![
-            metric.name.to_owned(),
-            before.format(metric.unit),
-            after.format(metric.unit),
-            if ratio.is_finite() { format!("{ratio:.3}") } else { "-".to_owned() },
-            verdict.to_owned(),
-        ]);
-    }
-    table.without_empty_columns()
+/// Offered loads are the same if they differ by at most this fraction.
+const SAME_LOAD: f64 = 0.05;
+const FAILED: &str = "invalid: failures";
+const OTHER_LOAD: &str = "different load";
+
+pub struct Comparison {
+    pub title: String,
+    /// The settings that differ. It may have no rows.
+    pub settings: Table,
+    pub figures: Table,
+    pub notes: Vec<String>,
 }
 
-/// Pairs the groups that have the same command and label. If each side has only one group, their
-/// labels may differ.
-pub fn pairs<'a, 'b>(
-    base: &'a [Group<'b>],
-    new: &'a [Group<'b>],
-) -> Vec<(&'a Group<'b>, &'a Group<'b>)> {
-    if let ([base], [new]) = (base, new)
-        && base.runs[0].command == new.runs[0].command
-    {
-        return vec![(base, new)];
+impl Comparison {
+    pub fn new(base: &Side, new: &Side) -> Comparison {
+        let mut settings = Table::new(["setting", &base.name, &new.name]);
+        settings.rows = base.setup.differences(&new.setup);
+
+        let mut figures = Table::new(["metric", &base.name, &new.name, "ratio", "verdict"]);
+        figures.rows.push(counts("runs", [base, new].map(|side| side.repetitions as u64)));
+        figures.rows.push(counts("failures", [base, new].map(|side| group::failures(&side.runs))));
+
+        let (old_steps, new_steps) = (base.steps(), new.steps());
+        for (step, before) in &old_steps {
+            if let Some((_, after)) = new_steps.iter().find(|(name, _)| name == step) {
+                figures.rows.extend(rows(step, before, after));
+            }
+        }
+
+        let title = format!("{} compared with {}", new.name, base.name);
+        let mut comparison = Comparison { title, settings, figures, notes: Vec::new() };
+        comparison.explain(base, new);
+        comparison
     }
-    let same = |old: &&Group<'_>, new: &Group<'_>| {
-        old.label == new.label && old.runs[0].command == new.runs[0].command
-    };
-    new.iter().filter_map(|new| Some((base.iter().find(|old| same(old, new))?, new))).collect()
+
+    pub fn text(&self) -> String {
+        let mut parts = vec![lines(std::slice::from_ref(&self.title))];
+        parts.extend((!self.settings.rows.is_empty()).then(|| self.settings.to_text()));
+        parts.push(self.figures.to_text());
+        parts.extend((!self.notes.is_empty()).then(|| lines(&self.notes)));
+        parts.join("\n")
+    }
+
+    fn explain(&mut self, base: &Side, new: &Side) {
+        if !base.setup.has_configuration() || !new.setup.has_configuration() {
+            self.notes.push(
+                "The nodes' configuration is not compared, because a side did not record it with --node.".into(),
+            );
+        } else if self.settings.rows.is_empty() {
+            self.notes.push("Both sides had the same settings.".into());
+        }
+
+        if base.repetitions < 2 || new.repetitions < 2 {
+            self.notes.push(
+                "A ratio that rests on one run may be only noise. Measure each side at least three times, with \
+                 the same --label."
+                    .into(),
+            );
+        }
+        if new.is_sweep() && self.figures.rows.iter().flatten().any(|cell| cell == OTHER_LOAD) {
+            self.notes.push(
+                "The default steps depend on each sweep's maximum. To compare latencies at the same load, give \
+                 both sweeps the same --rates."
+                    .into(),
+            );
+        }
+
+        for (side, other) in [(base, new), (new, base)] {
+            let shared = Vec::from_iter(other.steps().into_iter().map(|(step, _)| step));
+            let own = side.steps().into_iter().map(|(step, _)| step);
+            let own = Vec::from_iter(own.filter(|step| !shared.contains(step)));
+            if !own.is_empty() {
+                self.notes.push(format!("Only {} has these runs: {}.", side.name, own.join(", ")));
+            }
+        }
+    }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::{
-        report::{fixtures, group::groups},
-        result::RunResult,
+fn counts(name: &str, [before, after]: [u64; 2]) -> Vec<String> {
+    vec![name.to_owned(), before.to_string(), after.to_string(), String::new(), String::new()]
+}
+
+/// Returns a row for each metric that both groups have. A ratio above 1 means that `after` is higher.
+fn rows(step: &str, before: &Group<'_>, after: &Group<'_>) -> Vec<Vec<String>> {
+    let is_step = !step.is_empty();
+    let name = |metric: &str| if is_step { format!("{step}: {metric}") } else { metric.to_owned() };
+    let row = |metric: &Metric, verdict: &str| {
+        let (old, new) = (before.spread(metric)?, after.spread(metric)?);
+        let ratio = new.median / old.median;
+        let ratio = if ratio.is_finite() { format!("{ratio:.3}") } else { "-".to_owned() };
+        let (old, new) = (old.format(metric.unit), new.format(metric.unit));
+        Some(vec![name(metric.name), old, new, ratio, verdict.to_owned()])
     };
 
-    fn row(table: &Table, name: &str) -> Vec<String> {
-        table.rows.iter().find(|row| row[0] == name).unwrap().clone()
+    let mut rows = Vec::new();
+    let failures = [before, after].map(Group::failures);
+    if is_step && failures != [0, 0] {
+        rows.push(counts(&name("failures"), failures));
+    }
+    // For single runs, the rate is a setting that the user has chosen to compare.
+    let loads = before.spread(&OFFERED).zip(after.spread(&OFFERED)).filter(|_| is_step);
+    let loads_differ =
+        loads.is_some_and(|(old, new)| (new.median / old.median - 1.0).abs() > SAME_LOAD);
+    if loads_differ {
+        rows.extend(row(&OFFERED, OTHER_LOAD));
     }
 
-    fn runs(label: &str, rates: &[f64]) -> Vec<RunResult> {
-        let run = |rate: &f64| {
-            let mut run = fixtures::run(label, 10);
-            run.requests_per_second = *rate;
-            run
+    // The throughput of requests only repeats their rate.
+    let is_redundant = |metric: &Metric| {
+        is_step && metric.name == "throughput" && before.runs[0].command != "bulk"
+    };
+    for metric in group::metrics(is_step).filter(|metric| !is_redundant(metric)) {
+        let verdict = if failures != [0, 0] {
+            FAILED
+        } else if loads_differ {
+            OTHER_LOAD
+        } else {
+            let difference = Difference::between(&before.values(metric), &after.values(metric));
+            difference.verdict(metric.higher_is_better)
         };
-        rates.iter().map(run).collect()
+        rows.extend(row(metric, verdict));
     }
-
-    #[test]
-    fn verdict_requires_non_overlapping_ranges() {
-        let (base, faster, same) =
-            (runs("a", &[100.0, 110.0]), runs("b", &[150.0, 160.0]), runs("c", &[90.0, 105.0]));
-        let (base, faster, same) = (groups(&base), groups(&faster), groups(&same));
-        let better = row(&ratios(&base[0], &faster[0]), "requests");
-        assert_eq!(better[3..], ["1.476", "better"]);
-        let equal = row(&ratios(&base[0], &same[0]), "requests");
-        assert_eq!(equal[4], "within the spread");
-        let worse = row(&ratios(&faster[0], &base[0]), "requests");
-        assert_eq!(worse[4], "worse");
-    }
-
-    #[test]
-    fn lower_latency_is_better_and_zero_base_has_no_ratio() {
-        let (slow, fast) = ([40, 41], [4, 5]);
-        let (slow, fast) =
-            (slow.map(|p50| fixtures::run("a", p50)), fast.map(|p50| fixtures::run("a", p50)));
-        let (slow, fast) = (groups(&slow), groups(&fast));
-        assert_eq!(row(&ratios(&slow[0], &fast[0]), "p50")[4], "better");
-        let dead = runs("dead", &[0.0]);
-        assert_eq!(row(&ratios(&groups(&dead)[0], &fast[0]), "requests")[3..], ["-"]);
-    }
-
-    #[test]
-    fn groups_pair_by_label_unless_each_side_has_one() {
-        let (old, new) = (runs("before", &[1.0]), runs("after", &[1.0]));
-        assert_eq!(pairs(&groups(&old), &groups(&new)).len(), 1);
-        let (mut old, mut new) = (old, new);
-        old.extend(runs("both", &[1.0]));
-        new.extend(runs("both", &[2.0]));
-        let (old, new) = (groups(&old), groups(&new));
-        let labels: Vec<_> = pairs(&old, &new).iter().map(|pair| pair.1.label.clone()).collect();
-        assert_eq!(labels, ["both"]);
-    }
+    rows
 }

@@ -1,8 +1,8 @@
 //! Groups repeated runs and defines the metrics by which they are compared.
 
 use crate::{
-    report::{table::Table, unit::Unit},
-    result::RunResult,
+    report::{spread::Spread, table::Table, unit::Unit},
+    result::{LatencySummary, RunResult},
 };
 
 /// Runs with the same command and label, which are repetitions of one measurement.
@@ -38,99 +38,113 @@ pub fn label_of(run: &RunResult) -> String {
 pub struct Metric {
     pub name: &'static str,
     pub unit: Unit,
-    pub higher_is_better: bool,
+    /// `None` if neither direction is better.
+    pub higher_is_better: Option<bool>,
     /// Returns the value for a run, or `None` if the run did not measure it.
-    pub extract: fn(&RunResult) -> Option<f64>,
+    extract: Extract,
 }
 
-const fn metric(
-    name: &'static str,
-    unit: Unit,
-    higher_is_better: bool,
-    extract: fn(&RunResult) -> Option<f64>,
-) -> Metric {
-    Metric { name, unit, higher_is_better, extract }
+type Extract = fn(&RunResult) -> Option<f64>;
+
+const fn rate(name: &'static str, unit: Unit, extract: Extract) -> Metric {
+    Metric { name, unit, higher_is_better: Some(true), extract }
 }
+
+const fn delay(name: &'static str, extract: Extract) -> Metric {
+    Metric { name, unit: Unit::Nanoseconds, higher_is_better: Some(false), extract }
+}
+
+pub const OFFERED: Metric = Metric {
+    name: "offered",
+    unit: Unit::PerSecond,
+    higher_is_better: None,
+    extract: |run| run.parameters["rate"].as_f64(),
+};
 
 /// All metrics that are compared, in column order.
-pub const METRICS: [Metric; 11] = [
-    metric("requests", Unit::PerSecond, true, |run| {
+const METRICS: [Metric; 15] = [
+    rate("requests", Unit::PerSecond, |run| {
         (run.command != "bulk").then_some(run.requests_per_second)
     }),
-    metric("throughput", Unit::BitsPerSecond, true, |run| Some(run.throughput_bps)),
-    metric("mean", Unit::Nanoseconds, false, |run| Some(run.latency_ns.as_ref()?.mean)),
-    metric("p50", Unit::Nanoseconds, false, |run| Some(run.latency_ns.as_ref()?.p50 as f64)),
-    metric("p90", Unit::Nanoseconds, false, |run| Some(run.latency_ns.as_ref()?.p90 as f64)),
-    metric("p99", Unit::Nanoseconds, false, |run| Some(run.latency_ns.as_ref()?.p99 as f64)),
-    metric("p99.9", Unit::Nanoseconds, false, |run| Some(run.latency_ns.as_ref()?.p99_9 as f64)),
-    metric("p99.99", Unit::Nanoseconds, false, |run| Some(run.latency_ns.as_ref()?.p99_99 as f64)),
-    metric("max", Unit::Nanoseconds, false, |run| Some(run.latency_ns.as_ref()?.max as f64)),
-    metric("median stall", Unit::Nanoseconds, false, |run| {
-        Some(run.stalls.as_ref()?.p50_us as f64 * 1e3)
-    }),
-    metric("longest stall", Unit::Nanoseconds, false, |run| {
-        Some(run.stalls.as_ref()?.max_us as f64 * 1e3)
-    }),
+    rate("throughput", Unit::BitsPerSecond, |run| Some(run.throughput_bps)),
+    delay("mean", |run| Some(run.latency_ns.as_ref()?.mean)),
+    delay("p50", |run| Some(run.latency_ns.as_ref()?.p50 as f64)),
+    delay("p90", |run| Some(run.latency_ns.as_ref()?.p90 as f64)),
+    delay("p99", |run| Some(run.latency_ns.as_ref()?.p99 as f64)),
+    delay("p99.9", |run| Some(run.latency_ns.as_ref()?.p99_9 as f64)),
+    delay("p99.99", |run| Some(run.latency_ns.as_ref()?.p99_99 as f64)),
+    delay("max", |run| Some(run.latency_ns.as_ref()?.max as f64)),
+    delay("median stall", |run| Some(run.stalls.as_ref()?.p50_us as f64 * 1e3)),
+    delay("longest stall", |run| Some(run.stalls.as_ref()?.max_us as f64 * 1e3)),
+    delay("rx to tx p50", |run| Some(of_primary(run, "rx_to_tx_ns")?.p50 as f64)),
+    delay("rx to tx p99", |run| Some(of_primary(run, "rx_to_tx_ns")?.p99 as f64)),
+    delay("in the gate p50", |run| Some(of_primary(run, "gate_ns")?.p50 as f64)),
+    Metric {
+        name: "segments per poll",
+        unit: Unit::Count,
+        higher_is_better: None,
+        extract: |run| Some(of_primary(run, "batch_segments")?.mean),
+    },
 ];
 
-/// The distribution of a metric across the runs of a group.
-#[derive(Debug, Clone, Copy, PartialEq)]
-pub struct Spread {
-    pub median: f64,
-    pub min: f64,
-    pub max: f64,
-    pub runs: usize,
+/// The metrics for tables of many runs, such as the steps of a sweep.
+const BRIEF: [&str; 6] =
+    ["requests", "throughput", "p50", "p99", "longest stall", "segments per poll"];
+/// A summary of more groups has a row for each of them instead of a column.
+const MAX_COLUMNS: usize = 5;
+
+fn of_primary<'a>(run: &'a RunResult, histogram: &str) -> Option<&'a LatencySummary> {
+    run.nodes.iter().find(|node| node.is_primary())?.histograms.get(histogram)
 }
 
-impl Spread {
-    pub fn of(mut values: Vec<f64>) -> Option<Self> {
-        values.sort_by(f64::total_cmp);
-        let (min, max) = (*values.first()?, *values.last()?);
-        let middle = values.len() / 2;
-        let median = if values.len() % 2 == 1 {
-            values[middle]
-        } else {
-            f64::midpoint(values[middle - 1], values[middle])
-        };
-        Some(Self { median, min, max, runs: values.len() })
-    }
-
-    /// Formats the median, followed by the minimum and maximum if there are multiple runs.
-    pub fn format(&self, unit: Unit) -> String {
-        let median = unit.format(self.median);
-        if self.runs == 1 {
-            return median;
-        }
-        let bounds = [self.min, self.max].map(|end| unit.format(end));
-        // If all three values have the same unit, print it only once.
-        let shared = median.find(' ').map_or("", |at| &median[at..]);
-        let [min, max] = match bounds.each_ref().map(|end| end.strip_suffix(shared)) {
-            [Some(min), Some(max)] => [min, max],
-            _ => [bounds[0].as_str(), bounds[1].as_str()],
-        };
-        format!("{median} ({min} – {max})")
-    }
+pub fn metrics(is_brief: bool) -> impl Iterator<Item = &'static Metric> {
+    METRICS.iter().filter(move |metric| !is_brief || BRIEF.contains(&metric.name))
 }
 
 impl Group<'_> {
+    /// Returns `metric` for each run that measured it.
+    pub fn values(&self, metric: &Metric) -> Vec<f64> {
+        self.runs.iter().filter_map(|run| (metric.extract)(run)).collect()
+    }
+
     /// Returns the spread of `metric`, or `None` if no run in the group measured it.
     pub fn spread(&self, metric: &Metric) -> Option<Spread> {
-        Spread::of(self.runs.iter().filter_map(|run| (metric.extract)(run)).collect())
+        Spread::of(self.values(metric))
+    }
+
+    pub fn failures(&self) -> u64 {
+        failures(self.runs.iter().copied())
+    }
+
+    /// Returns the label for a plot, which has no other place for the failures.
+    pub fn legend(&self) -> String {
+        match self.failures() {
+            0 => self.label.clone(),
+            count => format!("FAILED ({count}): {}", self.label),
+        }
     }
 }
 
-/// Builds a table with one row per group and one column per metric that any group measured.
+pub fn failures<'a>(runs: impl IntoIterator<Item = &'a RunResult>) -> u64 {
+    runs.into_iter().fold(0, |sum, run| sum.saturating_add(run.failure_count()))
+}
+
+/// Builds a table of the groups' failures, and of each metric that any group measured.
 pub fn table(groups: &[Group<'_>]) -> Table {
-    let names = METRICS.iter().map(|metric| metric.name);
-    let mut table = Table::new(["run", "runs"].into_iter().chain(names));
+    let is_brief = groups.len() > MAX_COLUMNS;
+    let names = metrics(is_brief).map(|metric| metric.name);
+    let mut table = Table::new(["run", "runs", "failures"].into_iter().chain(names));
     for group in groups {
-        let cells = METRICS.iter().map(|metric| {
+        let cells = metrics(is_brief).map(|metric| {
             group.spread(metric).map_or_else(String::new, |spread| spread.format(metric.unit))
         });
-        let head = [group.label.clone(), group.runs.len().to_string()];
+        let head =
+            [group.label.clone(), group.runs.len().to_string(), group.failures().to_string()];
         table.rows.push(head.into_iter().chain(cells).collect());
     }
-    table.without_empty_columns()
+
+    let table = table.without_empty_columns();
+    if is_brief { table } else { table.transposed() }
 }
 
 #[cfg(test)]
@@ -150,29 +164,16 @@ mod tests {
     }
 
     #[test]
-    fn median_of_even_count_is_the_midpoint() {
-        let spread = Spread::of(vec![4.0, 1.0, 3.0, 10.0]).unwrap();
-        assert_eq!((spread.median, spread.min, spread.max), (3.5, 1.0, 10.0));
-        assert_eq!(Spread::of(vec![3.0, 9.0, 5.0]).unwrap().median, 5.0);
-        assert_eq!(Spread::of(Vec::new()), None);
-    }
-
-    #[test]
-    fn shared_unit_is_printed_once() {
-        let format =
-            |min, max| Spread { median: 12_000.0, min, max, runs: 3 }.format(Unit::Nanoseconds);
-        assert_eq!(format(11_000.0, 13_000.0), "12.0 µs (11.0 – 13.0)");
-        assert_eq!(format(900.0, 13_000.0), "12.0 µs (900 ns – 13.0 µs)");
-    }
-
-    #[test]
     fn table_omits_unmeasured_columns() {
         let mut run = fixtures::run("flood", 10);
         run.command = "bulk".into();
         run.latency_ns = None;
         run.stalls = None;
         let results = [run];
-        assert_eq!(table(&groups(&results)).header, ["run", "runs", "throughput"]);
+        assert_eq!(
+            table(&groups(&results)).transposed().header,
+            ["run", "runs", "failures", "throughput"]
+        );
     }
 
     #[test]
@@ -180,6 +181,6 @@ mod tests {
         let mut run = fixtures::run("dead", 10);
         run.requests_per_second = 0.0;
         let results = [run];
-        assert_eq!(table(&groups(&results)).rows[0][2], "0 /s");
+        assert_eq!(table(&groups(&results)).rows[2], ["requests", "0 /s"]);
     }
 }

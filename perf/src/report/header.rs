@@ -25,7 +25,7 @@ pub struct Header<'a> {
     /// The title, or an empty string for none.
     pub title: &'a str,
     /// Legend labels. A label's index selects its color.
-    pub labels: Vec<&'a str>,
+    pub labels: Vec<String>,
 }
 
 impl Header<'_> {
@@ -51,7 +51,7 @@ impl Header<'_> {
             let half = SWATCH / 2;
             let swatch = [at(x, y - half), at(x + SWATCH, y + half)];
             area.draw(&Rectangle::new(swatch, color(index).filled())).map_err(draw_error)?;
-            let label = shorten(self.labels[index], MAX_LABEL_CHARS);
+            let label = shorten(&self.labels[index], MAX_LABEL_CHARS);
             area.draw(&Text::new(label, at(x + SWATCH + 6, y), label_style(zoom)))
                 .map_err(draw_error)?;
         }
@@ -87,7 +87,7 @@ mod tests {
     #[test]
     fn many_labels_wrap() {
         crate::report::plot::load_font().unwrap();
-        let labels = vec!["the label of one of many runs"; 12];
+        let labels = vec!["the label of one of many runs".to_owned(); 12];
         let head = Header { title: "", labels };
         let legend = head.legend();
         assert!(legend.iter().all(|(_, x, _)| *x < WIDTH as i32));

@@ -29,14 +29,14 @@ pub struct Entry {
     pub latency_ns: Histogram<u64>,
 }
 
-/// Writes a log of `entries`, sorted by time.
+/// Writes a log of `entries`, sorted by time. Each line of `comments` is added to its header.
 ///
 /// The third column, the maximum value, is in milliseconds, as standard tools expect. The histograms are in
 /// nanoseconds.
 ///
 /// # Errors
 /// Fails if writing to `out` fails or there are no entries.
-pub fn write(out: &mut impl Write, mut entries: Vec<Entry>) -> anyhow::Result<()> {
+pub fn write(out: &mut impl Write, mut entries: Vec<Entry>, comments: &str) -> anyhow::Result<()> {
     entries.sort_by_key(|entry| entry.started_unix_us);
     let Some(first) = entries.first() else {
         return Err(anyhow!("cannot write the histogram log: no latency was measured"));
@@ -48,9 +48,14 @@ pub fn write(out: &mut impl Write, mut entries: Vec<Entry>) -> anyhow::Result<()
     let labels: HashSet<&str> = entries.iter().map(|entry| entry.label.as_str()).collect();
     let tagged = labels.len() > 1;
     let mut serializer = V2DeflateSerializer::new();
-    let mut log = IntervalLogWriterBuilder::new()
+    let mut builder = IntervalLogWriterBuilder::new();
+    builder
         .add_comment("[Logged with holdfast-perf; histograms in nanoseconds]")
-        .add_comment("[Histogram log format version 1.3]")
+        .add_comment("[Histogram log format version 1.3]");
+    for comment in comments.lines() {
+        builder.add_comment(&format!("[{comment}]"));
+    }
+    let mut log = builder
         .with_start_time(start)
         .with_base_time(start)
         .with_max_value_divisor(1e6)
@@ -107,7 +112,7 @@ mod tests {
         late.started_unix_us += 2_500_000;
         let early = fixtures::run("solo", 10);
         let mut log = Vec::new();
-        write(&mut log, entries(&[late, early.clone()]).unwrap()).unwrap();
+        write(&mut log, entries(&[late, early.clone()]).unwrap(), "FAILED\n").unwrap();
 
         let lines: Vec<_> = IntervalLogIterator::new(&log)
             .filter_map(|entry| match entry.unwrap() {
@@ -129,7 +134,7 @@ mod tests {
         let mut run = fixtures::run("bulk", 1);
         run.latency_ns = None;
         let mut log = Vec::new();
-        let error = write(&mut log, entries(&[run]).unwrap()).unwrap_err();
+        let error = write(&mut log, entries(&[run]).unwrap(), "").unwrap_err();
         assert!(error.to_string().contains("no latency was measured"), "{error}");
         assert!(log.is_empty());
     }

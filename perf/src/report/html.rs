@@ -9,10 +9,10 @@ use std::{
 use serde_json::Value;
 
 use super::{
-    compare,
+    command::Report,
     group::{self, Group},
     panel::Panel,
-    plot::{Figure, Plot, color},
+    plot::{Figure, Plot},
     table::{Table, escape},
     unit::Unit,
 };
@@ -20,35 +20,33 @@ use crate::result::RunResult;
 
 const STYLE: &str = include_str!("report.css");
 
-/// Renders `results` as an HTML document.
-///
-/// `warnings`, such as those about different machines, appear at the top.
+/// Renders a report as an HTML document. Its problems appear at the top.
 ///
 /// # Errors
 /// Fails if a histogram in the results is corrupt.
-pub fn html(results: &[RunResult], warnings: &[String]) -> anyhow::Result<String> {
-    let groups = group::groups(results);
+pub fn html(report: &Report) -> anyhow::Result<String> {
+    let groups = group::groups(&report.results);
     let mut page = begin(&title(&groups));
-    for warning in warnings {
-        let _ = writeln!(page, "<p class=\"warning\">{}</p>", escape(warning));
-    }
-    page.push_str(&machines(results));
-    page.push_str(&legend(&groups));
-    section(&mut page, "Summary", &group::table(&groups));
+    page += &elements("p class=\"warning\"", "p", &report.problems);
+    page += &machines(&report.results);
     if groups.iter().any(|group| group.runs.len() > 1) {
-        page.push_str(
-            "<p>Values are medians across runs, with the minimum and maximum in parentheses.</p>\n",
-        );
+        page +=
+            "<p>Values are medians across runs, with the minimum and maximum in parentheses.</p>\n";
     }
+
+    for comparison in &report.comparisons {
+        let _ = writeln!(page, "<h2>{}</h2>", escape(&comparison.title));
+        if !comparison.settings.rows.is_empty() {
+            page += &comparison.settings.to_html();
+        }
+        page += &elements("p", "p", &comparison.notes);
+        page += &comparison.figures.to_html();
+    }
+
+    section(&mut page, "Summary", &group::table(&groups));
     for panel in Panel::of(&groups) {
         let plot = Plot { title: "", groups: &groups, panels: vec![panel] };
         let _ = writeln!(page, "<figure>\n{}</figure>", plot.svg()?);
-    }
-    for other in groups.iter().skip(1) {
-        if groups[0].runs[0].command == other.runs[0].command {
-            let name = format!("{} vs. {}", other.label, groups[0].label);
-            section(&mut page, &name, &compare::ratios(&groups[0], other));
-        }
     }
     Ok(finish(page, &groups))
 }
@@ -63,10 +61,9 @@ pub fn begin(title: &str) -> String {
     )
 }
 
-/// Appends the tables of runs, failures and parameters, and ends the document.
+/// Appends the tables of runs and parameters, and ends the document.
 pub fn finish(mut page: String, groups: &[Group<'_>]) -> String {
     section(&mut page, "Runs", &runs(groups));
-    failures(&mut page, groups);
     section(&mut page, "Parameters", &parameters(groups));
     page + "</body></html>\n"
 }
@@ -84,21 +81,8 @@ pub fn machines(results: &[RunResult]) -> String {
     machines.into_iter().map(|machine| format!("<p>Machine: {}</p>\n", escape(machine))).collect()
 }
 
-fn legend(groups: &[Group<'_>]) -> String {
-    let mut html = String::from("<ul class=\"legend\">\n");
-    for (index, group) in groups.iter().enumerate() {
-        let color = color(index);
-        let _ = writeln!(
-            html,
-            "<li><span style=\"background:#{:02x}{:02x}{:02x}\"></span>{}</li>",
-            color.0,
-            color.1,
-            color.2,
-            escape(&group.label)
-        );
-    }
-    html.push_str("</ul>\n");
-    html
+pub fn elements(open: &str, close: &str, texts: &[String]) -> String {
+    texts.iter().map(|text| format!("<{open}>{}</{close}>\n", escape(text))).collect()
 }
 
 fn section(page: &mut String, name: &str, table: &Table) {
@@ -152,24 +136,10 @@ fn started(run: &RunResult) -> String {
     sane.map_or_else(String::new, httpdate::fmt_http_date)
 }
 
-fn failures(page: &mut String, groups: &[Group<'_>]) {
-    let mut table = Table::new(["failure", "run", "count"]);
-    for run in groups.iter().flat_map(|group| &group.runs) {
-        table.rows.extend(run.failures.iter().map(|failure| {
-            vec![failure.text.clone(), group::label_of(run), failure.count.to_string()]
-        }));
-    }
-    if table.rows.is_empty() {
-        page.push_str("<p>No failures were recorded.</p>\n");
-    } else {
-        section(page, "Failures", &table);
-    }
-}
-
-/// Builds a table with one row per option and one column per group, using the options of the group's first run.
+/// Builds a table with one row per group and one column per option, using the options of the group's first run.
 fn parameters(groups: &[Group<'_>]) -> Table {
     let labels = groups.iter().map(|group| group.label.clone());
-    let mut table = Table::new(["option".to_owned()].into_iter().chain(labels));
+    let mut table = Table::new(["run".to_owned()].into_iter().chain(labels));
     let members = |group: &Group<'_>| group.runs[0].parameters.as_object().cloned();
     let names: BTreeSet<String> = groups
         .iter()
@@ -180,10 +150,10 @@ fn parameters(groups: &[Group<'_>]) -> Table {
         let cells = groups.iter().map(|group| format_value(group.runs[0].parameters.get(&name)));
         table.rows.push([name.clone()].into_iter().chain(cells).collect());
     }
-    table
+    table.transposed().without_empty_columns()
 }
 
-fn format_value(value: Option<&Value>) -> String {
+pub fn format_value(value: Option<&Value>) -> String {
     match value {
         None | Some(Value::Null) => String::new(),
         Some(Value::String(text)) => text.clone(),
@@ -194,19 +164,24 @@ fn format_value(value: Option<&Value>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{report::fixtures, result::Failures};
+    use crate::{
+        report::{fixtures, problems},
+        result::Failures,
+    };
 
     #[test]
     fn report_is_self_contained_and_escapes_text() {
         let mut results = [fixtures::run("<script>alert(1)</script>", 5), fixtures::run("b", 50)];
         results[0].failures.push(Failures { text: "reset & gone".into(), count: 3 });
-        let page = html(&results, &["careful".into()]).unwrap();
+        let problems = problems::of(&results);
+        let page =
+            html(&Report { results: results.into(), problems, ..Report::default() }).unwrap();
         assert!(!page.contains("<script"), "label was not escaped");
         for external in ["http://", "https://", "src=", "href=", "url(", "@import"] {
             let page = page.replace("http://www.w3.org/2000/svg", "");
             assert!(!page.contains(external), "report contains an external reference: {external}");
         }
-        for text in ["careful", "reset &amp; gone", "takeover at 450 ms", "10.0.0.1:7", "GMT"] {
+        for text in ["3 x reset &amp; gone", "takeover at 450 ms", "10.0.0.1:7", "GMT"] {
             assert!(page.contains(text), "{text}");
         }
         assert_eq!(page.matches("<svg").count(), 4);
@@ -221,6 +196,10 @@ mod tests {
         run.requests_per_second = f64::INFINITY;
         run.timeline.clear();
         run.latency_ns = None;
-        assert!(html(&[run], &[]).unwrap().contains("rpc over memif"));
+        assert!(
+            html(&Report { results: vec![run], ..Report::default() })
+                .unwrap()
+                .contains("rpc over memif")
+        );
     }
 }

@@ -1,7 +1,8 @@
 //! Renders results as terminal tables, `.hlog` files, plots and HTML reports.
 //!
-//! Start reading at `command`. `group` combines runs with the same label, `plot` and `panel` draw them, and `html`
-//! writes the report. `columns` plots an arbitrary table, and `summary` formats the text printed after a run.
+//! Start reading at `command`. `sides` finds the repetitions of each setup, `group` and `compare` compute their
+//! figures, `plot` and `panel` draw them, and `html` writes the report.
+//! `columns` plots an arbitrary table, and `summary` formats the text printed after a run.
 //! `sweep` presents the runs of a load sweep, and `bench` the results of `scripts/bench`.
 
 pub mod bench;
@@ -17,6 +18,10 @@ mod hlog;
 mod html;
 mod panel;
 mod plot;
+mod problems;
+mod setup;
+mod sides;
+mod spread;
 pub mod summary;
 pub mod sweep;
 mod table;

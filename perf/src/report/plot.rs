@@ -72,7 +72,7 @@ pub struct Plot<'a> {
 
 impl Figure for Plot<'_> {
     fn layout(&self) -> (Header<'_>, usize) {
-        let labels = self.groups.iter().map(|group| group.label.as_str()).collect();
+        let labels = self.groups.iter().map(Group::legend).collect();
         (Header { title: self.title, labels }, self.panels.len())
     }
 

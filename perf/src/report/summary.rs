@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use crate::report::unit::Unit;
+use crate::report::{group::label_of, problems, table::lines, unit::Unit};
 use crate::result::{LatencySummary, Limit, RunResult, StallSummary, limit::Strain};
 
 /// Width of the longest histogram bar, in characters.
@@ -48,7 +48,7 @@ pub fn text(result: &RunResult) -> String {
     for failure in &result.failures {
         line("FAILED", format!("{} x {}", failure.count, failure.text));
     }
-    text
+    text + &lines(&problems::caveats(&[(label_of(result), result)]))
 }
 
 fn time(us: u64) -> String {

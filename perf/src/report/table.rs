@@ -4,6 +4,9 @@ use std::fmt::Write as _;
 
 use comfy_table::{CellAlignment, presets};
 
+/// An HTML table with more columns is set smaller, so that it fits the page.
+const MAX_ROOMY_COLUMNS: usize = 5;
+
 /// A table whose first column labels the rows. The other columns hold formatted numbers and are right-aligned.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Table {
@@ -42,7 +45,9 @@ impl Table {
     /// Renders the table as text with aligned columns.
     pub fn to_text(&self) -> String {
         let mut table = comfy_table::Table::new();
-        table.load_style(presets::NOTHING).set_header(&self.header).add_rows(&self.rows);
+        let cells = |row: &Vec<String>| Vec::from_iter(row.iter().map(|cell| printable(cell)));
+        table.load_style(presets::NOTHING).set_header(cells(&self.header));
+        table.add_rows(self.rows.iter().map(cells));
         for column in table.column_iter_mut() {
             column.set_padding((0, 2));
             if column.index > 0 {
@@ -54,7 +59,8 @@ impl Table {
 
     /// Renders the table as an HTML `<table>`.
     pub fn to_html(&self) -> String {
-        let mut html = String::from("<div class=\"wide\"><table>\n<thead><tr>");
+        let class = if self.header.len() > MAX_ROOMY_COLUMNS { "wide dense" } else { "wide" };
+        let mut html = format!("<div class=\"{class}\"><table>\n<thead><tr>");
         for cell in &self.header {
             let _ = write!(html, "<th>{}</th>", escape(cell));
         }
@@ -70,6 +76,16 @@ impl Table {
         html.push_str("</tbody></table></div>\n");
         html
     }
+}
+
+/// Renders each text as one line for a terminal.
+pub fn lines(texts: &[String]) -> String {
+    texts.iter().map(|text| printable(text) + "\n").collect()
+}
+
+/// Replaces control characters, so that the text of a label or a failure can neither add lines nor control a terminal.
+fn printable(text: &str) -> String {
+    text.replace(char::is_control, " ")
 }
 
 /// Escapes text for HTML.

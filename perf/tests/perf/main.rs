@@ -161,7 +161,7 @@ fn fault_is_marked_and_its_stalls_are_reported() {
         servers::echo_changed(stream, |_, _| {
             if !paused.get() && trigger.exists() {
                 paused.set(true);
-                std::thread::sleep(Duration::from_millis(200));
+                std::thread::sleep(Duration::from_millis(1000));
             }
         });
     });
@@ -180,7 +180,7 @@ fn fault_is_marked_and_its_stalls_are_reported() {
 }
 
 #[test]
-fn interrupted_run_reports_partial_results() {
+fn interrupted_run_fails_and_reports_partial_results() {
     let (sender, receiver) = channel();
     let target = servers::serve(move |stream| {
         let sender = sender.clone();
@@ -201,7 +201,53 @@ fn interrupted_run_reports_partial_results() {
     rustix::process::kill_process(pid, rustix::process::Signal::INT).unwrap();
     let output = child.wait_with_output().unwrap();
     let result: Value = serde_json::from_slice(&output.stdout).unwrap();
-    assert_eq!(output.status.code(), Some(0), "{result}");
+    assert_eq!(output.status.code(), Some(1), "{result}");
     assert!(result["requests"].as_u64().unwrap() > 10, "{result}");
+    assert!(result["failures"].to_string().contains("interrupted"), "{result}");
     assert!(String::from_utf8_lossy(&output.stderr).contains("interrupted"));
+}
+
+#[test]
+fn fault_without_an_effect_fails() {
+    // The long first stall keeps the noise of a busy machine from passing for a pause.
+    let delay = |at, _: &mut [u8]| std::thread::sleep(Duration::from_secs(u64::from(at == 0)));
+    let common = common(servers::serve(move |stream| servers::echo_changed(stream, delay)));
+    let (code, result) =
+        result(&format!("failover --at 1.5 --command true -- rpc {common} --duration 2.5"));
+
+    assert_eq!(code, Some(1), "{result}");
+    assert!(result["failures"].to_string().contains("no failover was observed"), "{result}");
+}
+
+#[test]
+fn connections_end_with_a_fin() {
+    let (sender, ends) = channel();
+    let target = servers::serve(move |stream: TcpStream| {
+        sender.send(std::io::copy(&mut &stream, &mut &stream).is_ok()).unwrap();
+    });
+    for load in
+        ["rpc -n 3 --duration 0.2", "idle -n 3 --hold 0.1", "bulk --both --streams 3 --bytes 9999"]
+    {
+        assert_eq!(result(&format!("{load} {}", common(target))).0, Some(0), "{load}");
+        assert_eq!(Vec::from_iter(ends.iter().take(3)), [true; 3], "{load}");
+    }
+}
+
+#[test]
+fn closed_pipes_change_neither_the_exit_code_nor_the_files() {
+    let closed_port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    for (target, code) in [(servers::serve(servers::echo), 0), (closed_port, 1)] {
+        let dir = tempfile::tempdir().unwrap();
+        for arguments in [
+            "rpc --kernel --count 5 --json rpc.json",
+            "sweep --kernel -n 1 --duration 0.2 --rates 100 --html sweep.html",
+            "probe echo --duration 0.1 --live",
+        ] {
+            let (_, pipe) = std::io::pipe().unwrap();
+            let mut command = perf(&format!("{arguments} --target {target}"));
+            command.current_dir(&dir).stdout(pipe.try_clone().unwrap()).stderr(pipe);
+            assert_eq!(command.status().unwrap().code(), Some(code), "{arguments}");
+        }
+        assert_eq!(std::fs::read_dir(&dir).unwrap().count(), 2);
+    }
 }

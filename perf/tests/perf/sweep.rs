@@ -5,7 +5,7 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::sync::mpsc::channel;
+use std::sync::{Arc, Once, mpsc::channel};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
@@ -44,8 +44,16 @@ fn outputs(dir: &Path, command: &mut Command) -> Outputs {
 #[test]
 fn steps_follow_the_maximum_and_the_kill_runs_once_at_the_end() {
     let dir = tempdir().unwrap();
-    let options = "-n 2 --duration 0.2 --failover-duration 2 --label <script>x";
-    let mut command = sweep(dir.path(), servers::serve(servers::echo), options);
+    let (kills, pause) = (dir.path().join("kills"), Arc::new(Once::new()));
+    let target = servers::serve(move |stream| {
+        servers::echo_changed(stream, |_, _| {
+            if kills.exists() {
+                pause.call_once(|| std::thread::sleep(Duration::from_secs(1)));
+            }
+        });
+    });
+    let options = "-n 2 --duration 0.2 --failover-duration 3 --label <script>x";
+    let mut command = sweep(dir.path(), target, options);
     let out = outputs(dir.path(), command.args(["--kill", "echo '<img>' >> kills"]));
     assert_eq!(out.code, Some(0), "{}", out.text);
     assert_eq!(fs::read_to_string(dir.path().join("kills")).unwrap(), "<img>\n");
@@ -150,11 +158,12 @@ fn interrupt_ends_the_sweep_before_the_kill() {
         let _ = sender.send(());
         servers::echo(stream);
     });
-    let mut command = sweep(dir.path(), target, "-n 1 --duration 600 --html r.html");
+    let mut command = sweep(dir.path(), target, "-n 1 --duration 600 --html r.html --json r.json");
     let child = command.args(["--kill", ": > killed"]).stdout(Stdio::piped()).spawn().unwrap();
     receiver.recv_timeout(Duration::from_secs(60)).unwrap();
     kill_process(Pid::from_child(&child), Signal::INT).unwrap();
-    assert_eq!(child.wait_with_output().unwrap().status.code(), Some(0));
+    assert_eq!(child.wait_with_output().unwrap().status.code(), Some(1));
+    assert!(fs::read_to_string(dir.path().join("r.json")).unwrap().contains("interrupted"));
     assert!(fs::read_to_string(dir.path().join("r.html")).unwrap().contains("INCOMPLETE"));
     assert!(!dir.path().join("killed").exists());
 }
@@ -177,6 +186,9 @@ fn invalid_arguments_are_refused_without_side_effects() {
         "--html r.html --threads 3 -n 2",
         "--html r.html --service web=7,9",
         "--html r.html --service =7",
+        "--html r.html --service web=7 --service web=9",
+        "--html r.html --also web=7,9,19",
+        "--html r.html --also web=7 --kill true",
         "--html r.html --packets 7",
         "--html r.html --node false",
         "--html r.html --node echo",
@@ -194,6 +206,7 @@ fn invalid_arguments_are_refused_without_side_effects() {
 /// A node whose gate held 1,000 packets for 1 s before the sweep, and holds 10 for 3 µs between two readings.
 const NODE: &str = r#"
     [ ! -e killed ] || exit 3
+    [ "$2" != --settings ] || exec echo '{"node.burst_size": "4"}'
     [ "$2" = --latency ] || exec echo '{"node": "<i>", "role": "primary", "details": {}}'
     echo >>readings
     n=$(wc -l <readings)
@@ -216,7 +229,9 @@ fn node_histograms_cover_only_the_runs_before_the_kill() {
     let out = sweep_with_node(dir.path(), "none");
     assert_eq!(out.code, Some(0), "{}", out.text);
     assert_eq!(out.runs[1]["nodes"][0]["histograms"]["gate_ns"]["count"], 10);
-    for part in [": 20 packets", "max 3.00 µs", "100.000 %", "2 packets that the kernel"] {
+    for part in
+        [": 20 packets", "max 3.00 µs", "100.000 %", "2 packets that the kernel", "burst size 4"]
+    {
         assert!(out.text.contains(part) && out.html.contains(part), "{part}: {}", out.text);
     }
     assert!(out.html.contains("Node &lt;i&gt; (primary)"));
@@ -244,6 +259,23 @@ fn failover_fails_if_the_primary_survives() {
     for part in ["is still the primary", "Failover pause: not measured"] {
         assert!(out.text.contains(part) && out.html.contains(part), "{part}: {}", out.text);
     }
+}
+
+#[test]
+fn each_further_port_gets_its_own_steps_and_failover() {
+    let dir = tempdir().unwrap();
+    fs::write(dir.path().join("node"), NODE).unwrap();
+    let other = servers::serve(servers::echo);
+    let options = format!("{SHORT} --failover-duration 1 --also other={}", other.port());
+    let mut command = sweep(dir.path(), servers::serve(servers::echo), &options);
+    command.args(["--node", "sh node", "--kill", ": > killed", "--restart", "rm killed"]);
+    let out = outputs(dir.path(), &mut command);
+    assert_eq!(out.code, Some(0), "{}", out.text);
+
+    let labels = Vec::from_iter(out.runs.iter().map(|run| run["label"].as_str().unwrap()));
+    assert_eq!(labels[2..], ["failover", "other closed loop", "other 200/s", "other failover"]);
+    assert_eq!(out.runs[5]["parameters"]["target"], other.to_string());
+    assert!(out.text.contains("Failover pause (other)") && out.html.contains("Failover (other)"));
 }
 
 #[test]

@@ -40,7 +40,7 @@ pub fn write(args: &SweepArgs, sweep: &Sweep) -> anyhow::Result<()> {
     let printed = sweep.nodes_text().and_then(|nodes| {
         let text = nodes + &sweep.text();
         if args.json.as_deref().is_some_and(is_standard_output) {
-            eprint!("{text}");
+            probe::output::log(text.trim_end());
             return Ok(());
         }
         system::print(text.as_bytes())
@@ -48,7 +48,7 @@ pub fn write(args: &SweepArgs, sweep: &Sweep) -> anyhow::Result<()> {
 
     let html = sweep.html().and_then(|page| save(&args.html, page.as_bytes()));
     if html.is_ok() {
-        eprintln!("holdfast-perf: wrote {}", args.html.display());
+        system::notify(format!("wrote {}", args.html.display()));
     }
 
     if let Some(path) = &args.json {

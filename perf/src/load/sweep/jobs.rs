@@ -15,6 +15,7 @@ pub fn job(args: &SweepArgs, stage: Stage, name: &str, port: u16) -> anyhow::Res
     let common = CommonArgs {
         target: SocketAddr::new(args.target.ip(), port),
         timeout: args.timeout,
+        node: Vec::new(),
         output: OutputArgs { label: Some(label(args, name)), ..OutputArgs::default() },
         backend: args.backend.clone(),
     };

@@ -3,25 +3,23 @@
 
 mod files;
 mod jobs;
-mod nodes;
 mod packets;
-mod status;
 
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 
-use self::nodes::{Nodes, Readings};
 use self::packets::Packets;
 use super::driver::StopReason;
-use super::failover::FaultCommand;
-use super::run::{Finished, interrupt_flag, measure};
+use super::failover::{FaultCommand, shell};
+use super::nodes::{Nodes, Readings};
+use super::run::{Finished, INTERRUPTED, interrupt_flag, measure};
 use crate::backend::Backend;
 use crate::cli::EXIT_FAILURE;
 use crate::cli::sweep::{BulkPorts, Service, SweepArgs};
-use crate::report::sweep::{Run, Stage, Sweep, Takeover, Workload};
-use crate::result::Failures;
+use crate::report::sweep::{CLOSED_LOOP, Run, Stage, Sweep, Takeover, Workload};
+use crate::system::notify;
 
 /// The default steps, in percent of the closed-loop maximum.
 const DEFAULT_STEPS: [f64; 6] = [10.0, 25.0, 50.0, 75.0, 90.0, 100.0];
@@ -31,9 +29,7 @@ const DEFAULT_STEPS: [f64; 6] = [10.0, 25.0, 50.0, 75.0, 90.0, 100.0];
 /// # Errors
 /// Fails if the options are invalid, the host lacks a required resource, or a file cannot be written.
 pub fn run(args: &SweepArgs) -> anyhow::Result<ExitCode> {
-    let is_blank = args.kill.as_ref().is_some_and(|command| command.trim().is_empty());
-    ensure!(!is_blank, "invalid --kill: expected a shell command");
-    jobs::job(args, Stage::Maximum, "", args.target.port())?.check_threads()?;
+    validate(args)?;
     let packets = Packets::new(args)?;
     files::check(args)?;
     let nodes = Nodes::new(&args.node, args.timeout)?;
@@ -49,14 +45,39 @@ pub fn run(args: &SweepArgs) -> anyhow::Result<ExitCode> {
     };
     let mut runner = Runner { args, interrupted: &interrupted, backend, nodes, sweep };
 
-    let maximum = runner.measure(Stage::Maximum, "closed loop", args.target.port(), None)?;
-    // From here on, an error must not discard the completed runs.
-    if let Err(error) = runner.after_maximum(maximum, packets) {
-        runner.sweep.error = Some(format!("{error:#}"));
+    let outcome = runner.measure_all(packets);
+    let Runner { nodes, mut sweep, .. } = runner;
+    sweep.interrupted = interrupted.load(Ordering::Relaxed);
+    // An error must not discard the completed runs. The last one carries it, so that the results file has it too.
+    let Some(Run { result: last, .. }) = sweep.runs.last_mut() else {
+        return outcome.map(|()| ExitCode::from(EXIT_FAILURE));
+    };
+    if let Err(error) = outcome {
+        last.fail(format!("the sweep ended after this run: {error:#}"));
     }
-    runner.sweep.interrupted = interrupted.load(Ordering::Relaxed);
-    files::write(args, &runner.sweep)?;
-    Ok(if runner.sweep.has_failed() { ExitCode::from(EXIT_FAILURE) } else { ExitCode::SUCCESS })
+    if sweep.interrupted && last.failures.iter().all(|failure| failure.text != INTERRUPTED) {
+        last.fail(INTERRUPTED);
+    }
+    nodes.describe(&mut sweep.runs[0].result);
+
+    files::write(args, &sweep)?;
+    Ok(if sweep.has_failed() { ExitCode::from(EXIT_FAILURE) } else { ExitCode::SUCCESS })
+}
+
+fn validate(args: &SweepArgs) -> anyhow::Result<()> {
+    let is_blank = args.kill.as_ref().is_some_and(|command| command.trim().is_empty());
+    ensure!(!is_blank, "invalid --kill: expected a shell command");
+    ensure!(
+        args.also.is_empty() || args.kill.is_none() || args.restart.is_some(),
+        "cannot fail over once for each --also; add --restart with a command that starts the killed node"
+    );
+    for (option, services) in [("--also", &args.also), ("--service", &args.service)] {
+        for (index, Service { name, .. }) in services.iter().enumerate() {
+            let is_new = services[..index].iter().all(|other| other.name != *name);
+            ensure!(is_new, "invalid {option}: the name {name:?} is used twice");
+        }
+    }
+    jobs::job(args, Stage::Maximum, "", args.target.port())?.check_threads()
 }
 
 struct Runner<'a> {
@@ -67,151 +88,137 @@ struct Runner<'a> {
     sweep: Sweep,
 }
 
-impl Runner<'_> {
-    fn after_maximum(&mut self, maximum: f64, packets: Option<Packets>) -> anyhow::Result<()> {
-        let steps = steps(&self.args.rates, maximum);
-        let port = self.args.target.port();
-        let stepped = steps.iter().map(|(rate, name)| (Stage::Step(*rate), name.clone(), port));
-        for (stage, name, port) in stepped.chain(self.args.service.iter().flat_map(runs_of)) {
-            if self.must_stop() {
-                return Ok(());
-            }
-            ensure!(maximum > 0.0, "no request completed in the closed loop; raise --duration");
-            self.measure(stage, &name, port, None)?;
-        }
+/// The port of a run, and the name that `--also` or `--service` has given it.
+#[derive(Clone, Copy)]
+struct Target<'a> {
+    name: Option<&'a str>,
+    port: u16,
+}
 
+impl Runner<'_> {
+    fn measure_all(&mut self, packets: Option<Packets>) -> anyhow::Result<()> {
+        let args = self.args;
+        let mut targets = vec![Target { name: None, port: args.target.port() }];
+        targets.extend(
+            args.also.iter().map(|also| Target { name: Some(&also.name), port: also.requests }),
+        );
+
+        let mut failover_rates = Vec::new();
+        for &target in &targets {
+            failover_rates.push(self.step_up(target)?);
+        }
+        for service in &args.service {
+            for (workload, port) in workloads_of(service) {
+                let target = Target { name: Some(&service.name), port };
+                self.measure(Stage::Rate(workload), workload.name(), target, None)?;
+            }
+        }
         if let Some(packets) = packets.filter(|_| !self.must_stop()) {
             self.flood(packets)?;
         }
 
-        // Half of the capacity remains free to clear the backlog of the pause.
-        let rate = (steps.last().map_or(maximum, |step| step.0.min(maximum)) / 2.0).ceil();
-        match &self.args.kill {
-            Some(command) if !self.must_stop() => self.fail_over(command, rate),
-            _ => Ok(()),
-        }
-    }
-
-    /// A pair that has already failed is not killed, since its failover would prove nothing.
-    fn must_stop(&self) -> bool {
-        self.sweep.has_failed() || self.is_interrupted()
-    }
-
-    fn is_interrupted(&self) -> bool {
-        self.interrupted.load(Ordering::Relaxed)
-    }
-
-    fn fail_over(&mut self, command: &str, rate: f64) -> anyhow::Result<()> {
-        let before = self.nodes.await_sync()?;
-        let mut fault =
-            FaultCommand::new(command, self.args.failover_duration / 4).printing_to_stderr();
-        self.measure(Stage::Failover(rate), "failover", self.args.target.port(), Some(&mut fault))?;
-
-        let is_late = fault.is_pending();
-        let text = match fault.wait() {
-            // An interrupt cancels the command, and one from a terminal also ends a running command.
-            _ if self.is_interrupted() => return Ok(()),
-            Err(error) => format!("{error:#}"),
-            Ok(()) if is_late => {
-                "the kill command ended after the load, so the failover may not have been \
-                measured; raise --failover-duration"
-                    .to_owned()
+        let Some(command) = &args.kill else { return Ok(()) };
+        for (index, (target, rate)) in targets.into_iter().zip(failover_rates).enumerate() {
+            if let Some(restart) = args.restart.as_ref().filter(|_| index > 0 && !self.must_stop())
+            {
+                let status = shell(restart).context("cannot start a shell for --restart")?;
+                ensure!(status.success(), "the --restart command failed ({status}): {restart}");
             }
-            Ok(()) if self.nodes.is_empty() => return Ok(()),
-            Ok(()) => {
-                let after: Vec<_> = self.nodes.statuses().into_iter().flatten().collect();
-                match status::verify_takeover(&before, &after) {
-                    Ok(change) => {
-                        self.sweep.takeover = Takeover::Verified(change);
-                        return Ok(());
-                    }
-                    Err(problem) => {
-                        self.sweep.takeover = Takeover::Missing;
-                        problem
-                    }
-                }
-            }
-        };
-        if let Some(run) = self.sweep.runs.last_mut() {
-            run.result.failures.push(Failures { text, count: 1 });
+            let fault = FaultCommand::new(command, args.failover_duration / 4);
+            self.measure(Stage::Failover(rate), "failover", target, Some(fault))?;
         }
         Ok(())
     }
 
-    /// Adds one run to the sweep, and returns the rate that it achieved.
+    /// Runs the closed loop and the steps. Returns the rate for the failover.
+    fn step_up(&mut self, target: Target<'_>) -> anyhow::Result<f64> {
+        let maximum = self.measure(Stage::Maximum, CLOSED_LOOP, target, None)?;
+        ensure!(
+            maximum > 0.0 || self.must_stop(),
+            "no request completed in the closed loop; raise --duration"
+        );
+
+        let steps = steps(&self.args.rates, maximum);
+        for (rate, name) in &steps {
+            self.measure(Stage::Step(*rate), name, target, None)?;
+        }
+        // Half of the capacity remains free to clear the backlog of the pause.
+        Ok((steps.last().map_or(maximum, |step| step.0.min(maximum)) / 2.0).ceil())
+    }
+
+    /// A pair that has already failed is not killed, since its failover would prove nothing.
+    fn must_stop(&self) -> bool {
+        let has_begun = !self.sweep.runs.is_empty();
+        has_begun && (self.sweep.has_failed() || self.interrupted.load(Ordering::Relaxed))
+    }
+
+    /// Adds one run to the sweep unless that must stop, and returns the rate that it achieved.
     fn measure(
         &mut self,
         stage: Stage,
-        name: &str,
-        port: u16,
-        fault: Option<&mut FaultCommand>,
+        step: &str,
+        target: Target<'_>,
+        fault: Option<FaultCommand>,
     ) -> anyhow::Result<f64> {
-        eprintln!("holdfast-perf: measuring: {name}");
-        let job = jobs::job(self.args, stage, name, port)?;
-        let mut readings = Readings::default();
-        let at_gate = |gate| {
-            if !stage.is_failover() {
-                readings.take(gate, &self.nodes);
-            }
-        };
-        let Finished { mut result, warnings, stop_reason, .. } =
-            measure(&mut self.backend, &job, fault, self.interrupted, at_gate)?;
+        if self.must_stop() {
+            return Ok(0.0);
+        }
 
-        match stop_reason {
-            // A run that timed out skips the liveness check, and none of its connections responded.
-            Some(StopReason::Timeout) => result.connections.alive = 0,
-            Some(StopReason::TransportFailed(error)) => {
-                self.sweep.error = Some(format!("{error:#}"))
-            }
-            _ => {}
+        let name = target.name.map_or_else(|| step.to_owned(), |name| format!("{name} {step}"));
+        notify(format!("measuring: {name}"));
+        let job = jobs::job(self.args, stage, &name, target.port)?;
+        let Finished { mut result, warnings, stop_reason, takeover, .. } =
+            measure(&mut self.backend, &job, fault, &self.nodes, self.interrupted)?;
+        // A run that timed out skips the liveness check, and none of its connections responded.
+        if let Some(StopReason::Timeout) = stop_reason {
+            result.connections.alive = 0;
         }
 
         let achieved = result.requests_per_second;
-        self.add(Run { stage, name: name.to_owned(), result, warnings }, readings);
+        let service = target.name.map(str::to_owned);
+        self.add(Run { stage, name, service, result, warnings, takeover });
         Ok(achieved)
     }
 
     fn flood(&mut self, packets: Packets) -> anyhow::Result<()> {
         let name = "forwarded 64 B packets";
-        eprintln!("holdfast-perf: measuring: {name}");
+        notify(format!("measuring: {name}"));
         let label = jobs::label(self.args, name);
         let mut readings = Readings::default();
         let at_gate = |gate| readings.take(gate, &self.nodes);
-        let result =
+        let mut result =
             packets.measure(&mut self.backend, self.args, label, self.interrupted, at_gate)?;
 
-        let stage = Stage::Rate(Workload::Packets);
-        self.add(Run { stage, name: name.to_owned(), result, warnings: Vec::new() }, readings);
+        readings.complete(&mut result, self.interrupted);
+        if result.requests == 0 {
+            result.fail("no packet was forwarded");
+        }
+        self.add(Run {
+            stage: Stage::Rate(Workload::Packets),
+            name: name.to_owned(),
+            service: None,
+            result,
+            warnings: Vec::new(),
+            takeover: Takeover::Missing,
+        });
         Ok(())
     }
 
-    /// Completes a run with what the nodes have recorded meanwhile.
-    fn add(&mut self, mut run: Run, readings: Readings) {
-        match readings.results() {
-            Ok(nodes) => run.result.nodes = nodes,
-            // An interrupt from a terminal also ends the command.
-            Err(_) if self.is_interrupted() => {}
-            Err(error) => {
-                let text = format!("cannot read a node's histograms: {error:#}");
-                self.sweep.error.get_or_insert(text);
-            }
-        }
-
+    fn add(&mut self, mut run: Run) {
         let is_limited = run.is_sustained() != Some(true) && run.result.generator.is_some();
         run.result.limited_by = is_limited.then(|| run.result.find_limit());
         self.sweep.runs.push(run);
     }
 }
 
-/// Returns the stage, name and port of each run for a service.
-fn runs_of(service: &Service) -> Vec<(Stage, String, u16)> {
+/// Returns the workloads of a service, each with its port.
+fn workloads_of(service: &Service) -> Vec<(Workload, u16)> {
     let mut runs =
         vec![(Workload::Requests, service.requests), (Workload::Connections, service.requests)];
     if let Some(BulkPorts { discard, stream }) = service.bulk {
         runs.extend([(Workload::Download, stream), (Workload::Upload, discard)]);
     }
-    let name = |workload: Workload| format!("{} {}", service.name, workload.name());
-    runs.into_iter().map(|(workload, port)| (Stage::Rate(workload), name(workload), port)).collect()
+    runs
 }
 
 /// Returns the rate and name of each step, in ascending order.

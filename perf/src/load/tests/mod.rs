@@ -20,7 +20,7 @@ const MS: u64 = 1_000_000;
 const SECOND: u64 = 1000 * MS;
 
 fn plan(duration_ns: Option<u64>) -> Plan {
-    Plan { ramp_ns: 0, handshakes: 8, duration_ns, timeout_ns: 5 * SECOND }
+    Plan { ramp_ns: 0, handshakes: 8, duration_ns, timeout_ns: 5 * SECOND, closes: true }
 }
 
 fn rpc(connections: u32, pace: Pace) -> Config {

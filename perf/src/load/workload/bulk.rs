@@ -152,7 +152,9 @@ impl Bulk {
         self.deactivate(index);
         match error {
             Some((error, position)) => context.reset_with(index, error, position),
-            None => context.abort(index),
+            // Only a reset stops an endless download. The driver closes the other streams at the end of the run.
+            None if self.direction == Direction::Down => context.abort(index),
+            None => {}
         }
     }
 
@@ -212,9 +214,9 @@ impl Workload for Bulk {
         }
         if notice.events.intersects(Events::PEER_CLOSED) {
             while context.is_open(index) && self.read(context, index) > 0 {}
-            if context.is_open(index) {
-                let at = self.streams[index as usize].done;
-                self.end(context, index, Some((RunError::ClosedEarly, at)));
+            let Stream { done, unmeasured, .. } = self.streams[index as usize];
+            if context.is_open(index) && done - unmeasured < self.limit {
+                self.end(context, index, Some((RunError::ClosedEarly, done)));
             }
         }
     }

@@ -95,6 +95,9 @@ impl Canvas<'_> {
     }
 
     fn cell(&self, x: i32, cell: &Comparison) -> anyhow::Result<()> {
+        if !cell.errors.is_empty() {
+            return self.label(x, HPos::Center, &format!("failed runs: {}", cell.errors.len()));
+        }
         let Some(((length, color), ratio)) = bar(cell).zip(cell.ratio) else { return Ok(()) };
         self.rectangle(x + length.min(0), length.abs(), BAR_HEIGHT, color)?;
         self.rectangle(x, 1, ROW_HEIGHT, BLACK)?;

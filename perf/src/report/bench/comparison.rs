@@ -9,7 +9,7 @@ use anyhow::Context;
 use serde::{Deserialize, Serialize};
 
 use super::{columns, record::Run};
-use crate::report::group::Spread;
+use crate::report::spread::Spread;
 
 /// The result of a comparison. Its figures are `None` if no round was complete.
 #[derive(Debug, Default, Serialize, Deserialize)]

@@ -106,7 +106,7 @@ fn report(work: &Path, files: &Files) -> anyhow::Result<()> {
     if let Some(path) = &files.html {
         let medians = median_results(work, &results)?;
         ensure!(!medians.is_empty(), "cannot create the report: no holdfast-perf run completed");
-        super::write(&medians, &[], &Outputs { html: Some(path), plot: None })?;
+        super::write(medians, results.problems(), &Outputs { html: Some(path), plot: None })?;
     }
     Ok(())
 }

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use super::{chart, columns, comparison::Comparison, number::significant, results::Results};
-use crate::report::save;
+use crate::report::{save, table::escape};
 
 /// One table of the page.
 pub struct Section<'a> {
@@ -24,7 +24,8 @@ pub fn write(layout: &str, results: &Results, directory: &Path) -> anyhow::Resul
     let page = |format_cell: fn(&Comparison) -> Option<String>| {
         let tables: String =
             sections.iter().map(|section| markdown(section, format_cell)).collect();
-        format!("{tables}{}\n", results.session)
+        let problems = results.problems().into_iter().map(|line| format!("\n{}\n", escape(&line)));
+        format!("{tables}{}\n{}", results.session, String::from_iter(problems))
     };
 
     save(&directory.join("tables.md"), page(median).as_bytes())?;
@@ -47,8 +48,8 @@ fn sections<'a>(
     let mut cells = Vec::new();
     for line in layout.lines() {
         let [name, table, row, column] = columns(line)?;
-        let result =
-            comparisons.iter().find(|result| result.name == name && result.ratio.is_some());
+        let has_run = |result: &&Comparison| result.ratio.is_some() || !result.errors.is_empty();
+        let result = comparisons.iter().filter(has_run).find(|result| result.name == name);
         cells.push(Cell { table, row, column, result });
     }
 
@@ -71,8 +72,13 @@ fn markdown(section: &Section<'_>, format_cell: fn(&Comparison) -> Option<String
     let alignment = "---:|".repeat(section.columns.len());
     let mut text = format!("## {}\n\n| | {header} |\n|---|{alignment}\n", section.title);
     for row in &section.rows {
-        let cells = row.cells.iter().map(|cell| cell.and_then(format_cell));
-        let cells: Vec<String> = cells.map(|cell| cell.unwrap_or("not measured".into())).collect();
+        let cells = Vec::from_iter(row.cells.iter().map(|cell| {
+            let figure = cell.and_then(format_cell).unwrap_or("not measured".into());
+            match cell.map_or(0, |cell| cell.errors.len()) {
+                0 => figure,
+                count => format!("{figure}<br>failed runs: {count}"),
+            }
+        }));
         text += &format!("| {} | {} |\n", row.label, cells.join(" | "));
     }
     text + "\n"

@@ -4,6 +4,7 @@ use std::{fs::File, io::Write, path::Path};
 
 use anyhow::Context;
 use clap::Args;
+use probe::output::log;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -55,13 +56,13 @@ pub fn run(work: &Path, args: &RecordArgs) -> anyhow::Result<()> {
     for run in &runs {
         let label = format!("run {}{suffix}: {}", run.round, run.description);
         if let Some(error) = &run.error {
-            eprintln!("{label}: FAILED, {error}");
+            log(format!("{label}: FAILED, {error}"));
             for line in errors.lines() {
-                eprintln!("    {line}");
+                log(format!("    {line}"));
             }
         } else {
             let unit = run.unit.as_deref().unwrap_or("-");
-            eprintln!("{label} [{}]: {} {unit}", run.name, rounded(run.value));
+            log(format!("{label} [{}]: {} {unit}", run.name, rounded(run.value)));
         }
         lines += &(serde_json::to_string(run)? + "\n");
     }

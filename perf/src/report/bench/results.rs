@@ -11,7 +11,7 @@ use super::{
     read,
     record::Run,
 };
-use crate::report::group::Spread;
+use crate::report::spread::Spread;
 
 const SCHEMA: u32 = 1;
 
@@ -24,6 +24,8 @@ pub struct Session {
     quick: bool,
     runs_each: u32,
     seconds_each: f64,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    interrupted: bool,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -82,6 +84,20 @@ impl Results {
         let mut measurements = Vec::from_iter(&self.measurements);
         measurements.sort_by_key(|(name, _)| self.runs.iter().position(|run| run.name == **name));
         measurements
+    }
+
+    /// Returns a line for each failed run, and one if the session was interrupted.
+    pub fn problems(&self) -> Vec<String> {
+        let failure = |run: &Run| {
+            Some(format!("FAILED: {} in round {}: {}", run.name, run.round, run.error.as_ref()?))
+        };
+        let mut lines = Vec::from_iter(self.runs.iter().filter_map(failure));
+        if self.session.interrupted {
+            lines.push(
+                "INCOMPLETE: The benchmark was interrupted, so the results are partial.".into(),
+            );
+        }
+        lines
     }
 
     /// Returns whether any measurement was selected with `--measure`.

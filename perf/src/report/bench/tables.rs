@@ -9,9 +9,11 @@ use super::{
     number::rounded,
     results::{Earlier, Results},
 };
+use crate::report::{spread::Difference, table::lines};
 
 /// These columns are aligned to the left, like the first one.
-const TEXT_COLUMNS: [&str; 6] = ["unit", "range", "target", "met", "relative to", "description"];
+const TEXT_COLUMNS: [&str; 7] =
+    ["verdict", "unit", "range", "target", "met", "relative to", "description"];
 
 pub fn summary(results: &Results) -> String {
     let mut text = String::new();
@@ -21,7 +23,7 @@ pub fn summary(results: &Results) -> String {
     if !results.comparisons.is_empty() {
         text += &format!("\n{}\n", comparisons(results).trim_fmt());
     }
-    text + &format!("\n{}\n", results.session)
+    text + &format!("\n{}\n{}", results.session, lines(&results.problems()))
 }
 
 fn measurements(results: &Results) -> Table {
@@ -88,38 +90,48 @@ pub fn changes(results: &Results, earlier: &Earlier, path: &Path) -> String {
 }
 
 fn comparison_changes(results: &Results, earlier: &Earlier) -> Table {
-    let mut table = new_table(&["comparison", "before", "range", "after", "range", "change"]);
+    let mut table =
+        new_table(&["comparison", "before", "range", "after", "range", "change", "verdict"]);
     for after in &results.comparisons {
-        if let Some(before) = earlier.comparisons.iter().find(|before| before.name == after.name)
-            && let Some(change) = change(before.ratio, after.ratio)
-        {
+        if let Some(before) = earlier.comparisons.iter().find(|before| before.name == after.name) {
+            let change = change(before.ratio, after.ratio);
+            let verdict = verdict([&before.ratios, &after.ratios], [&before.errors, &after.errors]);
             let name = after.name.clone();
             let [old, new] = [before.ratio, after.ratio].map(rounded);
-            table.add_row([name, old, range(before), new, range(after), change]);
+            table.add_row([name, old, range(before), new, range(after), change, verdict]);
         }
     }
     table
 }
 
 fn measurement_changes(results: &Results, earlier: &Earlier) -> Table {
-    let mut table = new_table(&["measurement", "before", "after", "unit", "change"]);
+    let mut table = new_table(&["measurement", "before", "after", "unit", "change", "verdict"]);
     for (name, after) in results.measurements_in_order() {
         if let Some(before) = earlier.measurements.get(name)
-            && before.unit == after.unit
-            && let Some(change) = change(before.median, after.median)
+            && before.unit.iter().zip(&after.unit).all(|(old, new)| old == new)
         {
+            let change = change(before.median, after.median);
+            let verdict = verdict([&before.values, &after.values], [&before.errors, &after.errors]);
             let [old, new] = [before.median, after.median].map(rounded);
             let unit = after.unit.clone().unwrap_or_default();
-            table.add_row([name.clone(), old, new, unit, change]);
+            table.add_row([name.clone(), old, new, unit, change, verdict]);
         }
     }
     table
 }
 
-fn change(before: Option<f64>, after: Option<f64>) -> Option<String> {
-    let per_mille = ((after? / before? - 1.0) * 1000.0).round();
+fn change(before: Option<f64>, after: Option<f64>) -> String {
+    let Some((before, after)) = before.zip(after) else { return "-".to_owned() };
+    let per_mille = ((after / before - 1.0) * 1000.0).round();
     // Adding zero turns -0 into 0.
-    Some(format!("{} %", per_mille / 10.0 + 0.0))
+    format!("{} %", per_mille / 10.0 + 0.0)
+}
+
+fn verdict([before, after]: [&[f64]; 2], errors: [&[String]; 2]) -> String {
+    match errors.map(<[String]>::len) {
+        [0, 0] => Difference::between(before, after).verdict(None).to_owned(),
+        [old, new] => format!("failed runs: {old} before, {new} after"),
+    }
 }
 
 fn range(comparison: &Comparison) -> String {

@@ -107,13 +107,16 @@ fn results_of_every_release_open_and_compare() {
     // This release has no comparisons, so its measurements are compared, if their units match.
     let results = evaluate(["veth_rpc", "veth_up", "-"], "requests/s", "veth_rpc=66289 veth_up=5");
     let text = changes("0.1.0", &results);
-    assert_row(&text, "veth_rpc 33,144 66,289 requests/s 100 %");
+    assert_row(&text, "veth_rpc 33,144 66,289 requests/s 100 % rests on one run");
     assert!(!text.contains("veth_up"), "{text}");
 
     let mut results = evaluate(["relay_pair_idle", "-", "-"], "%", "relay_pair_idle=18.49");
     assert!(changes("0.7.0", &results).contains("has no results in common"));
     results.comparisons[0].name = "idle-cpu".into();
-    assert_row(&changes("0.7.0", &results), "idle-cpu 0.09 0.09 to 0.09 0.18 0.18 to 0.18 100 %");
+    assert_row(
+        &changes("0.7.0", &results),
+        "idle-cpu 0.09 0.09 to 0.09 0.18 0.18 to 0.18 100 % rests on one run",
+    );
 }
 
 #[test]
@@ -133,6 +136,21 @@ fn page_has_the_measured_tables() {
     assert_row(&page("%", "tables.md"), "| tap | 12,300 % | not measured |");
     assert_row(&page("us", "ranges.md"), "| tap | 2.47 to 3.09 | not measured |");
     assert_row(&page("us", "performance.svg"), "2.78");
+}
+
+#[test]
+fn every_format_shows_a_failed_run() {
+    let results = evaluate(["a", "b", "-"], "us", "a=1 b=2; a=0 b=2");
+    let directory = tempfile::tempdir().unwrap();
+    page::write("test\tRelaying, a\ttap\trate", &results, directory.path()).unwrap();
+    for file in ["tables.md", "ranges.md", "performance.svg"] {
+        assert!(read(&directory.path().join(file)).unwrap().contains("failed runs: 1"), "{file}");
+    }
+
+    let earlier = json!(evaluate(["a", "b", "-"], "us", "a=9 b=2; a=9 b=2"));
+    let changes =
+        tables::changes(&results, &serde_json::from_value(earlier).unwrap(), Path::new(""));
+    assert!(changes.contains("failed runs: 0 before, 1 after"), "{changes}");
 }
 
 #[test]

@@ -1,5 +1,6 @@
 use super::*;
 use crate::report::fixtures;
+use crate::result::NodeResult;
 
 struct Directory(tempfile::TempDir);
 
@@ -65,7 +66,8 @@ fn compare_requires_two_files_with_matching_runs() {
     let mut args = args(vec![base.clone()]);
     args.compare = true;
     assert!(run(&args).unwrap_err().to_string().contains("second file"));
-    args.results.push(directory.save("b.json", &[fixtures::run("other", 10)]));
+    let other = RunResult { command: "crr".into(), ..fixtures::run("solo", 10) };
+    args.results.push(directory.save("b.json", &[other]));
     assert!(run(&args).unwrap_err().to_string().contains("nothing to compare"));
     args.results[1] = base;
     run(&args).unwrap();
@@ -84,6 +86,115 @@ fn write_error_includes_the_path() {
     let directory = Directory::new();
     let path = directory.path("no/such/folder.html");
     let outputs = Outputs { html: Some(&path), plot: None };
-    let error = write(&[fixtures::run("solo", 10)], &[], &outputs).unwrap_err();
+    let error = write(vec![fixtures::run("solo", 10)], Vec::new(), &outputs).unwrap_err();
     assert!(error.to_string().contains("no/such/folder.html"), "{error}");
+}
+
+/// Returns the text and the page for files named a, b, c and so on.
+fn render(files: Vec<Vec<RunResult>>, compare: bool) -> [String; 2] {
+    let files = files.into_iter().zip('a'..).map(|(runs, name)| File { name: name.into(), runs });
+    let report = Report::new(&Vec::from_iter(files), compare);
+    [report.text(!compare), html::html(&report).unwrap()]
+}
+
+#[track_caller]
+fn assert_row(text: &str, row: &str) {
+    assert!(text.lines().any(|line| line.split_whitespace().eq(row.split(' '))), "{row}:\n{text}");
+}
+
+/// Returns a file with one run on two nodes, which have these burst sizes.
+fn on_nodes(label: &str, p50_us: u64, burst_sizes: [&str; 2]) -> Vec<RunResult> {
+    let node = |(name, frames): (&str, &str)| NodeResult {
+        name: name.into(),
+        settings: [
+            ("node.burst_size".into(), frames.into()),
+            ("cluster.mtu".into(), "1500".into()),
+        ]
+        .into(),
+        ..NodeResult::default()
+    };
+    let nodes = ["a", "b"].into_iter().zip(burst_sizes).map(node).collect();
+    vec![RunResult { nodes, ..fixtures::run(label, p50_us) }]
+}
+
+fn sweep(prefix: &str, steps: &[(&str, f64)]) -> Vec<RunResult> {
+    let mut runs = vec![fixtures::run(&format!("{prefix}closed loop"), 10)];
+    for (name, rate) in steps {
+        let mut run = fixtures::run(&format!("{prefix}{name}"), 10);
+        run.parameters["rate"] = (*rate).into();
+        runs.push(run);
+    }
+    runs
+}
+
+#[test]
+fn single_runs_are_compared_with_any_labels() {
+    for (labels, title) in [
+        (["", ""], "b compared with a"),
+        (["old", "new"], "new compared with old"),
+        (["lab", "lab"], "lab (b) compared with lab (a)"),
+    ] {
+        for compare in [false, true] {
+            let files =
+                vec![on_nodes(labels[0], 10, ["32"; 2]), on_nodes(labels[1], 20, ["4", "32"])];
+            for output in render(files, compare) {
+                for part in [title, "node.burst_size", "a: 4, b: 32", "rests on one run"] {
+                    assert!(output.contains(part), "{part}: {output}");
+                }
+                assert!(!output.contains("cluster.mtu") && !output.contains("worse"), "{output}");
+            }
+        }
+    }
+}
+
+#[test]
+fn repetitions_give_a_spread_and_a_verdict() {
+    let files = [("old", 10), ("old", 11), ("old", 12), ("new", 20), ("new", 22), ("new", 24)];
+    let [text, _] = render(files.map(|(label, p50)| on_nodes(label, p50, ["32"; 2])).into(), true);
+
+    assert_row(&text, "runs 3 3");
+    assert_row(&text, "p50 10.8 µs (9.81 – 11.8) 21.6 µs (19.6 – 23.5) 2.000 worse");
+    assert_row(&text, "requests 100 k/s (100 – 100) 100 k/s (100 – 100) 1.000 within the noise");
+    assert!(text.contains("same settings") && !text.contains("one run"), "{text}");
+}
+
+#[test]
+fn sweeps_are_paired_by_step_but_not_judged_at_different_loads() {
+    for [old, new] in [["", ""], ["before: ", "after: "], ["lab: ", "lab: "], ["", "x: y: "]] {
+        let old = sweep(old, &[("50 % load", 100.0), ("500/s", 500.0), ("failover", 50.0)]);
+        let new = sweep(new, &[("50 % load", 200.0), ("500/s", 500.0)]);
+        let [text, page] = render(vec![old, new], true);
+
+        assert_row(&text, "500/s: p50 9.81 µs 9.81 µs 1.000 rests on one run");
+        assert_row(&text, "50 % load: offered 100 /s 200 /s 2.000 different load");
+        assert_row(&text, "50 % load: p50 9.81 µs 9.81 µs 1.000 different load");
+        assert!(
+            text.contains("has these runs: failover.") && page.contains("500/s: p50"),
+            "{text}"
+        );
+    }
+}
+
+#[test]
+fn every_format_shows_the_failures() {
+    let directory = Directory::new();
+    let mut failed = fixtures::run("fast\x1b[2J", 1);
+    failed.fail("reset by the peer");
+    let files = vec![vec![fixtures::run("slow", 10)], vec![failed]];
+
+    for compare in [false, true] {
+        let [text, page] = render(files.clone(), compare);
+        assert_row(&text, "failures 0 1");
+        assert!(!text.contains('\x1b'), "{text}");
+        for part in ["1 x reset by the peer", "invalid: failures"] {
+            assert!(text.contains(part) && page.contains(part), "{part}: {text}");
+        }
+    }
+
+    let mut args = args(vec![directory.save("runs.json", &files.concat())]);
+    (args.plot, args.hlog) = (Some(directory.path("p.svg")), Some(directory.path("l.hlog")));
+    run(&args).unwrap();
+    for name in ["p.svg", "l.hlog"] {
+        assert!(fs::read_to_string(directory.path(name)).unwrap().contains("FAILED"), "{name}");
+    }
 }

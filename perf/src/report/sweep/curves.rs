@@ -5,7 +5,7 @@ use plotters::{
     style::{Color, RGBColor, WHITE},
 };
 
-use super::{Run, Sweep};
+use super::{Run, Series};
 use crate::report::{
     chart::{Axis, chart},
     header::Header,
@@ -42,11 +42,11 @@ fn rate_axis(rates: impl Iterator<Item = f64>) -> Axis {
 }
 
 impl Curves {
-    pub fn throughput(sweep: &Sweep) -> Curves {
+    pub(super) fn throughput(series: &Series<'_>) -> Curves {
         let step = |(rate, run): (f64, &Run)| {
             Step::new(rate, run, vec![run.result.requests_per_second, rate])
         };
-        let steps: Vec<_> = sweep.steps().map(step).collect();
+        let steps: Vec<_> = series.steps().map(step).collect();
         let heights = steps.iter().flat_map(|step| step.heights.clone());
         let y = (rate_axis(heights), "requests per second");
         Curves {
@@ -57,9 +57,9 @@ impl Curves {
         }
     }
 
-    pub fn latency(sweep: &Sweep) -> Curves {
+    pub(super) fn latency(series: &Series<'_>) -> Curves {
         let summaries = || {
-            sweep
+            series
                 .steps()
                 .filter_map(|(rate, run)| Some((rate, run, run.result.latency_ns.as_ref()?)))
         };
@@ -79,7 +79,13 @@ impl Curves {
 
 impl Figure for Curves {
     fn layout(&self) -> (Header<'_>, usize) {
-        (Header { title: "", labels: self.names.clone() }, 1)
+        (
+            Header {
+                title: "",
+                labels: self.names.iter().map(|name| (*name).to_owned()).collect(),
+            },
+            1,
+        )
     }
 
     fn draw_panel<B: DrawingBackend>(&self, _: usize, area: &Area<B>) -> anyhow::Result<()> {

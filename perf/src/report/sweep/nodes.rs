@@ -2,7 +2,7 @@
 
 use hdrhistogram::Histogram;
 
-use super::{Run, Sweep, bars::Bars};
+use super::{Run, Series, Sweep, bars::Bars};
 use crate::report::table::{Table, escape};
 use crate::report::unit::Unit;
 use crate::result::NodeResult;
@@ -37,48 +37,61 @@ impl Sweep {
     /// Fails if a histogram is corrupt.
     pub fn nodes_text(&self) -> anyhow::Result<String> {
         let mut text = String::new();
-        for node in self.nodes().iter().filter(|node| node.was_primary()) {
-            text += &format!("\n{}, during the closed loop and the steps\n", node.title());
-            text.extend(node.untimed().map(|note| note + "\n"));
-            for bars in node.totals(PRINTED)? {
-                text += &format!("\n{}", bars.text());
+        for series in self.series() {
+            for node in series.nodes().iter().filter(|node| node.was_primary()) {
+                let during = series.title("during the closed loop and the steps");
+                text += &format!("\n{}, {during}\n", node.title());
+                text.extend(node.untimed().map(|note| note + "\n"));
+                for bars in node.totals(PRINTED)? {
+                    text += &format!("\n{}", bars.text());
+                }
             }
         }
         Ok(if text.is_empty() { text } else { text + "\n" })
     }
 
     pub(super) fn nodes_html(&self) -> anyhow::Result<String> {
-        let nodes = self.nodes();
+        let nodes = nodes_of(&Vec::from_iter(&self.runs));
         if nodes.is_empty() {
             return Ok(String::new());
         }
 
         let mut html = INTRODUCTION.to_owned();
-        for node in nodes {
-            html += &format!("<h3>{}</h3>\n", escape(&node.title()));
-            html.extend(node.untimed().map(|note| format!("<p class=\"warning\">{note}</p>\n")));
-            let bars: String = node.totals(HISTOGRAMS.len())?.iter().map(Bars::html).collect();
-            html += &format!("<div class=\"bars\">\n{bars}</div>\n{}", node.table().to_html());
+        for series in self.series() {
+            for node in series.nodes() {
+                html += &format!("<h3>{}</h3>\n", escape(&series.title(&node.title())));
+                let untimed = node.untimed();
+                html.extend(untimed.map(|note| format!("<p class=\"warning\">{note}</p>\n")));
+                let bars: String = node.totals(HISTOGRAMS.len())?.iter().map(Bars::html).collect();
+                html += &format!("<div class=\"bars\">\n{bars}</div>\n");
+            }
         }
+        html += "<h3>Each run</h3>\n";
+        html.extend(nodes.iter().map(|node| node.table().to_html()));
         Ok(html)
-    }
-
-    /// Returns the nodes, with the primaries first.
-    fn nodes(&self) -> Vec<Node<'_>> {
-        let count = self.runs.first().map_or(0, |run| run.result.nodes.len());
-        let mut nodes = Vec::from_iter((0..count).map(|index| {
-            let runs = self.runs.iter().filter_map(|run| Some((run, run.result.nodes.get(index)?)));
-            Node { runs: runs.collect() }
-        }));
-        nodes.sort_by_key(|node| !node.was_primary());
-        nodes
     }
 }
 
+impl Series<'_> {
+    fn nodes(&self) -> Vec<Node<'_>> {
+        nodes_of(&self.runs)
+    }
+}
+
+/// Returns the nodes of these runs, with the primaries first.
+fn nodes_of<'a>(runs: &[&'a Run]) -> Vec<Node<'a>> {
+    let count = runs.first().map_or(0, |run| run.result.nodes.len());
+    let mut nodes = Vec::from_iter((0..count).map(|index| {
+        let runs = runs.iter().filter_map(|run| Some((*run, run.result.nodes.get(index)?)));
+        Node { runs: runs.collect() }
+    }));
+    nodes.sort_by_key(|node| !node.was_primary());
+    nodes
+}
+
 impl Node<'_> {
-    /// Returns the results of the closed loop and the steps.
     fn results(&self) -> impl Iterator<Item = &NodeResult> {
-        self.runs.iter().filter(|(run, _)| !run.stage.is_rate()).map(|(_, result)| *result)
+        self.runs.iter().map(|(_, result)| *result)
     }
 
     fn was_primary(&self) -> bool {
@@ -118,7 +131,8 @@ impl Node<'_> {
 
     fn table(&self) -> Table {
         let titles = HISTOGRAMS.map(|(_, title, ..)| title);
-        let mut table = Table::new(["p50 / p99"].into_iter().chain(titles));
+        let mut table = Table::new([format!("node {}, p50 / p99", self.runs[0].1.name)]);
+        table.header.extend(titles.map(str::to_owned));
         for (run, result) in &self.runs {
             let cells = HISTOGRAMS.map(|(name, .., unit)| {
                 let Some(summary) = result.histograms.get(name) else { return String::new() };

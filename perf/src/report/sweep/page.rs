@@ -1,9 +1,9 @@
 //! The HTML report of a sweep.
 
-use super::{Run, Sweep, Takeover, curves::Curves};
+use super::{Run, Series, Sweep, Takeover, curves::Curves};
 use crate::report::{
     group::{self, Group},
-    html,
+    html::{self, elements},
     panel::Panel,
     plot::{Figure, Plot},
     table::escape,
@@ -15,13 +15,13 @@ const RATES: &str = "<p class=\"hint\"><b>Packets</b> are those that the primary
     and the backends. <b>Payload</b> counts both directions. <b>Per core-second</b> divides the work by \
     the time that the primary's workers were busy, and therefore estimates the rate of one core.</p>\n";
 const STEPS: &str = "<p class=\"hint\">At a fixed rate, latency is measured from the time a request was due. \
-    A step is sustained if it achieves 98 % of its offered load. The other steps have hollow points, \
+    A step is sustained if it achieves 98 % of its offered load without a standing queue. The other steps have hollow points, \
     and their latency is mostly time in the generator's queue.</p>\n";
 const LOAD: &str = "<p class=\"hint\">Each cell shows how busy the part's busiest thread was, and its longest \
     delay. A part limits a run if it was at least 85 % busy, or if it stalled for a tenth of the run. \
     <b>Shared cores</b> means that no part was, but the generator's machine as a whole. <b>Other</b> \
     means a backend, the network, too few connections, or a node that was not read.</p>\n";
-const FAILOVER: &str = "<h2>Failover</h2>\n<p class=\"hint\">The pause is the longest time that any \
+const FAILOVER: &str = "<p class=\"hint\">The pause is the longest time that any \
     connection waited for a response after the kill command started. It includes the detection timeout, \
     and the client's retransmission timer if a request was lost. The timeline has a resolution of \
     100 ms.</p>\n";
@@ -37,17 +37,16 @@ impl Sweep {
         let name = self.label.as_deref().or(target).unwrap_or_default();
         let mut page = html::begin(&format!("Load sweep: {name}"));
 
-        let class = if self.has_failed() || self.interrupted { "warning" } else { "passed" };
+        let class = if self.has_failed() { "warning" } else { "passed" };
         page += &elements(&format!("p class=\"{class}\""), "p", &self.verdict());
         page += &elements("p class=\"warning\"", "p", &self.caveats());
         page += &format!("<div class=\"lead\">{}</div>\n{RATES}", self.rates_table().to_html());
+        page += &format!("<ul>\n{}</ul>\n", elements("li", "li", &self.findings()));
         page += &format!("<ul class=\"hint\">\n{}</ul>\n", elements("li", "li", &self.setup()));
 
-        page += &format!("<h2>Latency under load on {}</h2>\n", escape(target.unwrap_or_default()));
-        page += &format!("<ul>\n{}</ul>\n", elements("li", "li", &self.findings()));
-        page += &self.latency_html()?;
-        if let Some(run) = self.failover() {
-            page += &self.failover_html(run)?;
+        for series in self.series() {
+            page += &series.latency_html()?;
+            page += &series.failover_html()?;
         }
         page += &format!("<h2>What limited each run</h2>\n{}{LOAD}", self.load_table().to_html());
         page += &self.nodes_html()?;
@@ -57,14 +56,18 @@ impl Sweep {
         page += &elements("p", "p", &self.runs.iter().flat_map(Run::notes).collect::<Vec<_>>());
         Ok(html::finish(page, &group::groups(&results)))
     }
+}
 
+impl Series<'_> {
     fn latency_html(&self) -> anyhow::Result<String> {
-        let mut html = String::new();
+        let target = self.runs[0].result.parameters["target"].as_str().unwrap_or_default();
+        let title = self.title(&format!("Latency under load on {target}"));
+        let mut html = format!("<h2>{}</h2>\n", escape(&title));
         let has_steps = self.steps().next().is_some();
         if has_steps {
             html += &figure(&Curves::latency(self))?;
         }
-        html += &self.steps_table().to_html();
+        html += &self.table().to_html();
         html += STEPS;
 
         let label = |run: &Run| match run.is_sustained() {
@@ -72,7 +75,8 @@ impl Sweep {
             _ => run.name.clone(),
         };
         let groups: Vec<_> = self
-            .target_runs()
+            .runs
+            .iter()
             .filter(|run| run.result.latency_ns.is_some() && !run.stage.is_failover())
             .map(|run| Group { label: label(run), runs: vec![&run.result] })
             .collect();
@@ -86,9 +90,10 @@ impl Sweep {
         Ok(html)
     }
 
-    fn failover_html(&self, run: &Run) -> anyhow::Result<String> {
+    fn failover_html(&self) -> anyhow::Result<String> {
+        let Some(run) = self.failover() else { return Ok(String::new()) };
         let mut result = run.result.clone();
-        match pause_marks(run).filter(|_| !matches!(self.takeover, Takeover::Missing)) {
+        match pause_marks(run).filter(|_| !matches!(run.takeover, Takeover::Missing)) {
             Some(marks) => result.marks = marks.into(),
             None => result.marks.iter_mut().for_each(|mark| mark.label = "kill command".into()),
         }
@@ -99,7 +104,8 @@ impl Sweep {
         if panels.is_empty() {
             return Ok(String::new());
         }
-        Ok(FAILOVER.to_owned() + &figure(&Plot { title: "", groups: &groups, panels })?)
+        let plot = figure(&Plot { title: "", groups: &groups, panels })?;
+        Ok(format!("<h2>{}</h2>\n{FAILOVER}{plot}", escape(&self.title("Failover"))))
     }
 }
 
@@ -115,10 +121,6 @@ fn pause_marks(run: &Run) -> Option<[Mark; 2]> {
         Mark { at_us: start_us, label: "start of the pause".into() },
         Mark { at_us: start_us + pause_us, label: format!("end of the {pause} pause") },
     ])
-}
-
-fn elements(open: &str, close: &str, texts: &[String]) -> String {
-    texts.iter().map(|text| format!("<{open}>{}</{close}>\n", escape(text))).collect()
 }
 
 fn figure(figure: &impl Figure) -> anyhow::Result<String> {

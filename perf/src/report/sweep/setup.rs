@@ -54,6 +54,8 @@ fn node(node: &NodeResult) -> String {
             .map(|count| plural(count, "worker")),
         node.driver.as_ref().map(|driver| format!("driver {driver}")),
         node.detection_timeout_ms.map(|ms| format!("detection timeout {ms} ms")),
+        node.settings.get("cluster.commit.rule").map(|rule| format!("commit rule {rule}")),
+        node.settings.get("node.burst_size").map(|frames| format!("burst size {frames}")),
     ];
     let facts: Vec<String> =
         [node.role.clone()].into_iter().chain(facts.into_iter().flatten()).collect();

@@ -1,7 +1,8 @@
 //! The verdict and the findings of a sweep, which the terminal and the HTML report share.
 
-use super::{Run, Sweep, Takeover};
-use crate::report::unit::Unit;
+use super::{Run, Series, Sweep, Takeover};
+use crate::report::{problems, table::lines, unit::Unit};
+use crate::result::RunResult;
 
 impl Sweep {
     /// Returns the summary for the terminal, which ends with the most important parts.
@@ -9,45 +10,33 @@ impl Sweep {
         // The notes of the other runs only repeat the overload that the tables show.
         let failed = self.runs.iter().filter(|run| !run.result.failures.is_empty());
         let notes = failed.flat_map(Run::notes).collect();
-        let lines = [notes, self.findings(), self.caveats(), self.verdict()].concat();
+        let conclusion = [notes, self.findings(), self.caveats(), self.verdict()].concat();
 
-        let tables = [self.load_table(), self.steps_table(), self.rates_table()];
-        let tables = tables.map(|table| table.to_text()).join("\n");
-        format!("{}\n\n{tables}\n{}\n", self.setup().join("\n"), lines.join("\n"))
+        let mut parts = vec![lines(&self.setup()), self.load_table().to_text()];
+        parts.extend(self.series().iter().map(|series| series.table().to_text()));
+        parts.extend([self.rates_table().to_text(), lines(&conclusion)]);
+        parts.join("\n")
     }
 
-    /// Returns the warnings about figures that do not describe a replicating cluster at full speed.
-    pub(super) fn caveats(&self) -> Vec<String> {
-        let mut caveats = Vec::new();
-        let mut nodes = self.runs.iter().flat_map(|run| &run.result.nodes);
-        if nodes.any(|node| node.build.as_deref() == Some("debug")) {
-            caveats.push("WARNING: A node is a debug build, which is several times slower.".into());
-        }
+    fn named_results(&self) -> Vec<(String, &RunResult)> {
+        self.runs.iter().map(|run| (run.name.clone(), &run.result)).collect()
+    }
 
-        let is_unprotected =
-            |run: &&Run| run.result.nodes.iter().any(|node| node.stayed_in_sync == Some(false));
-        let names: Vec<&str> =
-            self.runs.iter().filter(is_unprotected).map(|run| &*run.name).collect();
-        if !names.is_empty() {
-            caveats.push(format!(
-                "WARNING: No backup was in sync, or the roles changed, during: {}. On busy cores, \
-                 raise the detection timeout.",
-                names.join(", ")
-            ));
-        }
+    pub(super) fn caveats(&self) -> Vec<String> {
+        let mut caveats = problems::caveats(&self.named_results());
+        caveats.extend(self.runs.iter().filter(|run| run.was_behind_at_kill()).map(|run| {
+            format!(
+                "WARNING: {}: The load was already behind before the kill, so the latencies are mostly time in \
+                 the generator's queue. Lower the highest of --rates.",
+                run.name
+            )
+        }));
         caveats
     }
 
     /// Returns the verdict, with one line per failure.
     pub(super) fn verdict(&self) -> Vec<String> {
-        let mut lines = Vec::new();
-        for run in &self.runs {
-            let failures = run.result.failures.iter();
-            lines.extend(
-                failures.map(|f| format!("FAILED: {}: {} x {}", run.name, f.count, f.text)),
-            );
-        }
-        lines.extend(self.error.iter().map(|error| format!("FAILED: {error}")));
+        let mut lines = problems::failures(&self.named_results());
         if self.interrupted {
             lines.push("INCOMPLETE: The sweep was interrupted, so the results are partial.".into());
         } else if lines.is_empty() {
@@ -57,47 +46,51 @@ impl Sweep {
     }
 
     pub(super) fn findings(&self) -> Vec<String> {
+        let mut findings = Vec::new();
+        for series in self.series() {
+            findings.extend(series.findings(self.has_kill));
+        }
+        let lost: u64 = self.runs.iter().map(Run::lost).sum();
+        findings.push(format!("Connections lost: {lost}"));
+        findings
+    }
+}
+
+impl Series<'_> {
+    fn findings(&self, has_kill: bool) -> [String; 3] {
         let rate = |rate| format!("{} requests/s", Unit::Count.format(rate));
-        let maximum = self.runs.first().map_or(0.0, |run| run.result.requests_per_second);
-        let sustained = self
-            .steps()
-            .filter(|(_, run)| run.result.failures.is_empty() && run.is_sustained() == Some(true));
+        let sustained = self.steps().filter(|(_, run)| run.is_sustained() == Some(true));
         let sustained = sustained.last().and_then(|(offered, run)| {
             let p99 = Unit::Nanoseconds.format(run.result.latency_ns.as_ref()?.p99 as f64);
             Some(format!("{} with a p99 latency of {p99}", rate(offered)))
         });
-        let lost: u64 = self.runs.iter().map(Run::lost).sum();
-        vec![
-            format!("Closed-loop maximum: {}", rate(maximum)),
-            format!("Highest sustained step: {}", sustained.as_deref().unwrap_or("none")),
-            format!("Failover pause: {}", self.pause()),
-            format!("Connections lost: {lost}"),
+
+        [
+            ("Closed-loop maximum", rate(self.runs[0].result.requests_per_second)),
+            ("Highest sustained step", sustained.unwrap_or_else(|| "none".to_owned())),
+            ("Failover pause", self.pause(has_kill)),
         ]
+        .map(|(title, finding)| format!("{}: {finding}", self.title(title)))
     }
 
-    fn pause(&self) -> String {
-        let killed = self.failover().and_then(|run| Some((run, run.result.marks.first()?)));
-        let Some((run, kill)) = killed else {
-            let reason =
-                if self.has_kill { "the sweep ended early" } else { "--kill was not given" };
+    fn pause(&self, has_kill: bool) -> String {
+        let Some(run) = self.failover().filter(|run| !run.result.marks.is_empty()) else {
+            let reason = if has_kill { "the sweep ended early" } else { "--kill was not given" };
             return format!("not measured; the kill was skipped because {reason}");
         };
-        let change = match &self.takeover {
+        let change = match &run.takeover {
             Takeover::Verified(change) => change,
             Takeover::Unknown => "no --node has verified a change of the primary",
             Takeover::Missing => {
-                return "not measured, because no new primary was found".to_owned();
+                return "not measured, because no failover was observed".to_owned();
             }
         };
         let Some(pause_us) = run.pause_us() else {
             return "not measured, because no connection survived".to_owned();
         };
 
-        // The baseline shows whether the pause stands out from ordinary jitter.
-        let before =
-            run.result.timeline.iter().filter(|step| step.at_us + step.span_us <= kill.at_us);
         let time = |us: u64| Unit::Nanoseconds.format(us as f64 * 1e3);
-        let baseline = before.filter_map(|step| step.longest_stall_us).max();
+        let baseline = run.result.baseline_stall_us();
         let baseline = baseline.map(|us| format!(" (longest stall before the kill: {})", time(us)));
         format!("{}{}; {change}", time(pause_us), baseline.unwrap_or_default())
     }

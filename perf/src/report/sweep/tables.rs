@@ -1,6 +1,6 @@
 //! The tables of a sweep, which the terminal and the HTML report share.
 
-use super::{Run, Stage, Sweep, Workload};
+use super::{Run, Series, Stage, Sweep, Workload};
 use crate::report::{table::Table, unit::Unit};
 use crate::result::{Limit, NodeResult, RunResult, limit::Strain};
 
@@ -10,40 +10,26 @@ const MIN_LATE_NS: u64 = 1_000_000;
 impl Sweep {
     /// Returns the maximum rate of each workload, and its cost.
     pub(super) fn rates_table(&self) -> Table {
-        let header =
-            ["maximum rate", "requests", "packets", "payload", "per core-second", "limited by"];
+        let header = [
+            "maximum rate",
+            "requests",
+            "packets",
+            "payload",
+            "per core-second",
+            "failures",
+            "limited by",
+        ];
         let mut table = Table::new(header);
 
         // The bare packets go first, because their rate is the most widely compared.
         let mut runs: Vec<&Run> = self.runs.iter().filter(|run| run.stage.is_rate()).collect();
         runs.sort_by_key(|run| !matches!(run.stage, Stage::Rate(Workload::Packets)));
         if runs.is_empty() {
-            runs.extend(self.runs.first());
+            runs.extend(self.runs.iter().filter(|run| matches!(run.stage, Stage::Maximum)));
         }
 
         table.rows.extend(runs.into_iter().map(Run::rates_row));
         table.without_empty_columns()
-    }
-
-    /// Returns the latencies of the closed loop, the steps and the failover run.
-    pub(super) fn steps_table(&self) -> Table {
-        let header =
-            ["run", "offered", "achieved", "p50", "p99", "p99.9", "max", "lost", "sustained"];
-        let mut table = Table::new(header);
-        for run in self.target_runs() {
-            let cell =
-                |unit: Unit, value: Option<f64>| value.map_or("-".into(), |v| unit.format(v));
-            let rates = [run.stage.offered(), Some(run.result.requests_per_second)];
-            let latencies = run.result.latency_ns.as_ref().map(|l| [l.p50, l.p99, l.p99_9, l.max]);
-            let sustained = run.is_sustained().map_or("-", |is| if is { "yes" } else { "NO" });
-
-            let mut row = vec![run.name.clone()];
-            row.extend(rates.map(|rate| cell(Unit::PerSecond, rate)));
-            row.extend((0..4).map(|at| cell(Unit::Nanoseconds, latencies.map(|l| l[at] as f64))));
-            row.extend([run.lost().to_string(), sustained.to_owned()]);
-            table.rows.push(row);
-        }
-        table
     }
 
     /// Returns how busy and how late each part was in each run.
@@ -59,6 +45,39 @@ impl Sweep {
             table.rows.push(row);
         }
         table.without_empty_columns()
+    }
+}
+
+impl Series<'_> {
+    /// Returns the latencies of the closed loop, the steps and the failover run.
+    pub(super) fn table(&self) -> Table {
+        let mut table = Table::new([
+            "run",
+            "offered",
+            "achieved",
+            "p50",
+            "p99",
+            "p99.9",
+            "max",
+            "lost",
+            "failures",
+            "sustained",
+        ]);
+        for run in &self.runs {
+            let cell =
+                |unit: Unit, value: Option<f64>| value.map_or("-".into(), |v| unit.format(v));
+            let rates = [run.stage.offered(), Some(run.result.requests_per_second)];
+            let latencies = run.result.latency_ns.as_ref().map(|l| [l.p50, l.p99, l.p99_9, l.max]);
+            let sustained = run.is_sustained().map_or("-", |is| if is { "yes" } else { "NO" });
+
+            let mut row = vec![run.name.clone()];
+            row.extend(rates.map(|rate| cell(Unit::PerSecond, rate)));
+            row.extend((0..4).map(|at| cell(Unit::Nanoseconds, latencies.map(|l| l[at] as f64))));
+            row.extend([run.lost(), run.result.failure_count()].map(|count| count.to_string()));
+            row.push(sustained.to_owned());
+            table.rows.push(row);
+        }
+        table
     }
 }
 
@@ -87,6 +106,7 @@ impl Run {
             cell(Unit::PerSecond, packets),
             Unit::BitsPerSecond.format(bits),
             cost,
+            result.failure_count().to_string(),
             self.limit(),
         ]
     }

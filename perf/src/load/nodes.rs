@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::channel;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -13,13 +14,15 @@ use serde::{Deserialize, de::DeserializeOwned};
 
 use super::status::Status;
 use crate::load::driver::Gate;
-use crate::result::{LatencySummary, NodeResult};
+use crate::result::{LatencySummary, NodeResult, RunResult};
 
 const SYNC_POLL: Duration = Duration::from_millis(200);
 
 pub struct Nodes<'a> {
     commands: &'a [String],
     timeout: Duration,
+    /// Each node as it was before any load, with its settings.
+    initial: Vec<NodeResult>,
 }
 
 /// The readings of all nodes before and after a measurement.
@@ -65,7 +68,7 @@ struct Bucket {
 impl<'a> Nodes<'a> {
     /// Takes a first reading, so that a wrong command fails before any load is sent.
     pub fn new(commands: &'a [String], timeout: Duration) -> anyhow::Result<Self> {
-        let nodes = Nodes { commands, timeout };
+        let mut nodes = Nodes { commands, timeout, initial: Vec::new() };
         let first = nodes.read().context(
             "invalid --node: expected a command that runs holdfast, such as 'ssh left holdfast' or \
              'HOLDFAST_SOCKET=PATH holdfast'",
@@ -76,7 +79,24 @@ impl<'a> Nodes<'a> {
             let is_new = first[..index].iter().all(|other| other.status.node != *name);
             ensure!(is_new, "invalid --node: two commands reach node {name}; remove one");
         }
+
+        // A node of an earlier release cannot list its settings. The report then notes that they are missing.
+        let settings = nodes.query_all("status --settings --json");
+        for (Reading { status, .. }, settings) in first.iter().zip(settings) {
+            let settings = settings.unwrap_or_default();
+            nodes.initial.push(NodeResult { settings, packets: None, ..status.since(status) });
+        }
         Ok(nodes)
+    }
+
+    /// Adds the nodes' settings to a result.
+    pub fn describe(&self, result: &mut RunResult) {
+        if result.nodes.is_empty() {
+            result.nodes.clone_from(&self.initial);
+        }
+        for (node, initial) in result.nodes.iter_mut().zip(&self.initial) {
+            node.settings.clone_from(&initial.settings);
+        }
     }
 
     pub fn is_empty(&self) -> bool {
@@ -99,17 +119,18 @@ impl<'a> Nodes<'a> {
     }
 
     /// Waits for the cluster to be in sync, and returns the nodes' statuses.
-    pub fn await_sync(&self) -> anyhow::Result<Vec<Status>> {
+    pub fn await_sync(&self, interrupted: &AtomicBool) -> anyhow::Result<Vec<Status>> {
         let start = Instant::now();
         loop {
-            let statuses = self.statuses().into_iter().collect::<anyhow::Result<Vec<_>>>()?;
-            if statuses.iter().all(Status::is_protected) {
-                return Ok(statuses);
+            // A node that has just been restarted does not respond yet.
+            let problem = match self.statuses().into_iter().collect::<anyhow::Result<Vec<_>>>() {
+                Ok(statuses) if statuses.iter().all(Status::is_protected) => return Ok(statuses),
+                Ok(_) => anyhow!("no backup is in sync; check `holdfast status`"),
+                Err(error) => error,
+            };
+            if start.elapsed() >= self.timeout || interrupted.load(Ordering::Relaxed) {
+                return Err(problem.context("the primary was not killed"));
             }
-            ensure!(
-                start.elapsed() < self.timeout,
-                "the primary was not killed, because no backup is in sync; check `holdfast status`"
-            );
             thread::sleep(SYNC_POLL);
         }
     }
@@ -131,10 +152,18 @@ impl Readings {
         self.0[gate as usize] = Some(nodes.read());
     }
 
-    /// Returns what each node has recorded, or nothing if the measurement never started.
-    pub fn results(self) -> anyhow::Result<Vec<NodeResult>> {
-        let [Some(before), Some(after)] = self.0 else { return Ok(Vec::new()) };
-        before?.iter().zip(after?).map(|(before, after)| after.since(before)).collect()
+    /// Adds what each node has recorded to a result, unless the measurement never started.
+    pub fn complete(self, result: &mut RunResult, interrupted: &AtomicBool) {
+        let [Some(before), Some(after)] = self.0 else { return };
+        let nodes = before.and_then(|before| {
+            before.iter().zip(after?).map(|(before, after)| after.since(before)).collect()
+        });
+        match nodes {
+            Ok(nodes) => result.nodes = nodes,
+            // An interrupt from a terminal also ends the command.
+            Err(_) if interrupted.load(Ordering::Relaxed) => {}
+            Err(error) => result.fail(format!("cannot read a node's histograms: {error:#}")),
+        }
     }
 }
 

@@ -67,7 +67,7 @@ pub fn verify_takeover(before: &[Status], after: &[Status]) -> Result<String, St
         let Some(old) = before.iter().find_map(|status| status.primary(group)) else { continue };
         let named: Vec<&str> = after.iter().filter_map(|status| status.primary(group)).collect();
         if named.contains(&old) {
-            problem = format!("node {old} is still the primary; make --kill stop that node");
+            problem = format!("node {old} is still the primary; make the command stop that node");
         } else if let Some(new) = named.first() {
             return Ok(format!("node {new} took over from node {old}"));
         } else if before.iter().any(|status| status.node == old) {
