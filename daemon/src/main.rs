@@ -29,6 +29,7 @@ fn main() -> ExitCode {
         Command::Conns(args) => conns::conns(&args),
         Command::Capture(args) => capture::capture(&args),
         Command::Backends(args) => backends::backends(&args),
+        Command::Disconnect(args) => disconnect::disconnect(&args),
         Command::Sticky(args) => sticky::sticky(&args),
         Command::Events(args) => events::events(&args),
         Command::Switchover(args) => roles::switchover(&args),

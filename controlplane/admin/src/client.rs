@@ -20,7 +20,7 @@ use controlplane::identity::NodeName;
 use controlplane::role_command::{Accepted, RoleCommand};
 
 use super::capture::CaptureRequest;
-use super::conns::ConnPage;
+use super::conns::{ConnPage, DisconnectRequest, Disconnected};
 use super::error::{ApiError, ErrorCode};
 use super::latency::LatencyReport;
 use super::restart;
@@ -32,8 +32,8 @@ use super::types::{
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for a reload, during which the node reads all of its files.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(600);
-/// Timeout for a scan of the sticky table, which can have millions of entries.
-const STICKY_TIMEOUT: Duration = Duration::from_secs(120);
+/// Timeout for a scan of the connections or the sticky table, which can have millions of entries.
+const SCAN_TIMEOUT: Duration = Duration::from_secs(120);
 /// Interval at which an idle capture checks whether it should stop.
 const CAPTURE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_RESPONSE_BYTES: usize = 1 << 30;
@@ -68,7 +68,7 @@ pub enum AdminError {
 }
 
 /// A client for one node. Each call blocks until the response is complete, for at most 10 s. Reloads and scans of
-/// the sticky table have longer timeouts. A call first waits for a node that is restarting itself.
+/// large tables have longer timeouts. A call first waits for a node that is restarting itself.
 #[derive(Debug, Clone)]
 pub struct AdminClient {
     socket: PathBuf,
@@ -99,6 +99,16 @@ impl AdminClient {
     /// See [`AdminError`]. An invalid filter is rejected with the column of the error.
     pub fn connections(&self, filter: &str, limit: usize) -> Result<ConnPage, AdminError> {
         self.get(&format!("/v1/conns?limit={limit}&filter={}", percent_encoded(filter)))
+    }
+
+    /// # Errors
+    /// See [`AdminError`]. Fails with status 409 if no primary has confirmed the command.
+    pub fn disconnect(&self, request: &DisconnectRequest) -> Result<Disconnected, AdminError> {
+        let DisconnectRequest { filter, all, dry_run, limit } = request;
+        let filter = percent_encoded(filter);
+        let limit = limit.map(|limit| format!("&limit={limit}")).unwrap_or_default();
+        let path = format!("/v1/disconnect?filter={filter}&all={all}&dry_run={dry_run}{limit}");
+        self.request_with_timeout(SCAN_TIMEOUT, Method::POST, &path)
     }
 
     pub fn events(&self, after: u64, limit: usize) -> Result<Vec<EventRecord>, AdminError> {
@@ -163,7 +173,7 @@ impl AdminClient {
     /// See [`AdminError`]. Fails with status 409 if the pool is not sticky, or the node does not hold the table.
     pub fn sticky(&self, filter: &StickyFilter, limit: usize) -> Result<StickyPage, AdminError> {
         let path = format!("/v1/sticky?limit={limit}{}", sticky_parameters(filter));
-        self.request_with_timeout(STICKY_TIMEOUT, Method::GET, &path)
+        self.request_with_timeout(SCAN_TIMEOUT, Method::GET, &path)
     }
 
     /// Clears the sticky clients that match `filter`. An empty filter requires `all`.
@@ -176,7 +186,7 @@ impl AdminClient {
         all: bool,
     ) -> Result<StickyCleared, AdminError> {
         let path = format!("/v1/sticky/clear?all={all}{}", sticky_parameters(filter));
-        self.request_with_timeout(STICKY_TIMEOUT, Method::POST, &path)
+        self.request_with_timeout(SCAN_TIMEOUT, Method::POST, &path)
     }
 
     /// Makes the node reload its shared keys.

@@ -81,6 +81,9 @@ pub struct ConnRow {
     /// The backend leg of a relayed connection.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backend: Option<Box<BackendLeg>>,
+    /// The leg to a protected client's standby.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub standby_backend: Option<Box<BackendLeg>>,
     /// Whether the connection is forwarded instead of terminated. If so, its queues, timers and window are zero or
     /// null.
     #[serde(default, skip_serializing_if = "is_false")]
@@ -88,6 +91,12 @@ pub struct ConnRow {
     /// `None` if the node runs release 0.7.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mode: Option<ConnMode>,
+}
+
+impl ConnRow {
+    pub fn backends(&self) -> impl Iterator<Item = &BackendLeg> {
+        self.backend.as_deref().into_iter().chain(self.standby_backend.as_deref())
+    }
 }
 
 /// How a node handles a connection.
@@ -126,6 +135,9 @@ fn is_false(value: &bool) -> bool {
 pub struct BackendLeg {
     /// The backend's name in the configuration.
     pub name: String,
+    /// `None` if the node runs release 0.7.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pool: Option<String>,
     pub state: TcpState,
     pub local: SocketAddr,
     /// The backend's address.
@@ -215,6 +227,30 @@ pub struct ConnPage {
     pub matched: u64,
     /// Total number of connections.
     pub total: u64,
+    /// Names in the filter that the node does not know.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
+}
+
+/// The query parameters of `POST /v1/disconnect`. Ignoring a misspelled one could end too many connections.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct DisconnectRequest {
+    pub filter: String,
+    /// Must be set exactly if the filter is empty.
+    pub all: bool,
+    pub dry_run: bool,
+    pub limit: Option<usize>,
+}
+
+/// The connections that have been ended, or would be.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Disconnected {
+    pub rows: Vec<ConnRow>,
+    /// Exceeds the length of `rows` if the limit truncated them.
+    pub matched: u64,
+    /// Whether `rows` and `matched` omit a group whose connections this node does not hold.
+    pub partial: bool,
 }
 
 #[cfg(test)]

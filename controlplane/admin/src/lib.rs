@@ -20,7 +20,8 @@ pub mod types;
 pub use capture::{CaptureRequest, CaptureStream};
 pub use client::{AdminClient, AdminError};
 pub use conns::{
-    BackendLeg, ConnMode, ConnPage, ConnRow, ConnStandby, ConnStats, ConnTls, Coverage, TcpState,
+    BackendLeg, ConnMode, ConnPage, ConnRow, ConnStandby, ConnStats, ConnTls, Coverage,
+    DisconnectRequest, Disconnected, TcpState,
 };
 pub use error::{ApiError, ErrorCode};
 pub use filter::{Filter, FilterError};

@@ -22,7 +22,7 @@ use controlplane::identity::NodeName;
 use controlplane::role_command::{Accepted, RoleCommand, RoleCommandError};
 
 use super::capture::{CaptureRequest, CaptureStream};
-use super::conns::ConnPage;
+use super::conns::{ConnPage, DisconnectRequest, Disconnected};
 use super::error::ApiError;
 use super::filter::Filter;
 use super::latency::{LatencyPeriod, LatencyReport};
@@ -77,7 +77,21 @@ pub trait AdminSource: Send + Sync + 'static {
     fn status(&self) -> Result<Status, Unavailable>;
 
     /// Returns the first `limit` connections that match `filter`, and the total number of matches.
-    fn connections(&self, filter: &Filter, limit: usize) -> Result<ConnPage, Unavailable>;
+    ///
+    /// # Errors
+    /// Fails if the filter names an unknown backend, or a poll loop is unresponsive.
+    fn connections(&self, filter: &Filter, limit: usize) -> Result<ConnPage, RequestError>;
+
+    /// Resets the open connections that match `filter`, which is that of `request`, and returns the first `limit`.
+    ///
+    /// # Errors
+    /// Fails if the filter has an unknown name, or if a takeover could still revive some of the connections.
+    fn disconnect(
+        &self,
+        filter: &Filter,
+        request: &DisconnectRequest,
+        limit: usize,
+    ) -> Result<Disconnected, RequestError>;
 
     /// Returns the retained events with a sequence number greater than `after`, oldest first.
     fn events(&self, after: u64, limit: usize) -> Vec<EventRecord>;
@@ -261,6 +275,7 @@ pub fn router<S: AdminSource>(source: Arc<S>) -> Router {
         .route("/v1/undrain", post(undrain::<S>))
         .route("/v1/promote", post(promote::<S>))
         .route("/v1/backends", post(backend_command::<S>))
+        .route("/v1/disconnect", post(disconnect::<S>))
         .route("/v1/sticky", get(sticky::<S>))
         .route("/v1/sticky/clear", post(clear_sticky::<S>))
         .route("/v1/keys/reload", post(reload_keys::<S>))
@@ -276,7 +291,7 @@ async fn not_found() -> Response {
     let error =
         "unknown path: expected /v1/status, /v1/conns, /v1/events, /v1/latency, /v1/latency/reset, /v1/switchover, \
          /v1/drain, /v1/undrain, /v1/promote, /v1/backends, /v1/sticky, /v1/sticky/clear, /v1/capture, \
-         /v1/settings, /v1/keys/reload, /v1/reload or /v1/reload/preview"
+         /v1/disconnect, /v1/settings, /v1/keys/reload, /v1/reload or /v1/reload/preview"
             .to_owned();
     (StatusCode::NOT_FOUND, Json(ApiError::new(error))).into_response()
 }
@@ -287,8 +302,8 @@ async fn status<S: AdminSource>(State(source): State<Arc<S>>) -> Response {
     respond(move || source.status()).await
 }
 
-/// Returns the matching connections in `rows`, and the counts `matched` and `total`. Parameters: `filter` (an
-/// expression as for `holdfast conns`), `limit` (default 1000, at most 1000000).
+/// Returns the matching connections in `rows`, the counts `matched` and `total`, and any `warnings`. Parameters:
+/// `filter` (an expression as for `holdfast conns`), `limit` (default 1000, at most 1000000).
 async fn connections<S: AdminSource>(
     State(source): State<Arc<S>>,
     ApiQuery(query): ApiQuery<ConnsQuery>,
@@ -299,6 +314,24 @@ async fn connections<S: AdminSource>(
     };
     let limit = query.limit.unwrap_or(DEFAULT_LIMIT).min(MAX_LIMIT);
     respond(move || source.connections(&filter, limit)).await
+}
+
+/// Resets the open connections that match, and responds once the backups have confirmed that. Returns them in `rows`,
+/// their number in `matched`, and whether both are `partial` because this node lacks a group's state. Parameters:
+/// `filter`, or else `all` (`true`), `dry_run` (`true` only lists them), `limit` (of the rows; default 1000).
+async fn disconnect<S: AdminSource>(
+    State(source): State<Arc<S>>,
+    ApiQuery(request): ApiQuery<DisconnectRequest>,
+) -> Response {
+    let filter = match Filter::parse(&request.filter) {
+        Ok(filter) => filter,
+        Err(error) => return bad_request(error.message, Some(error.column)),
+    };
+    if request.all == filter.expression().is_some() {
+        return bad_request("invalid selection: expected either a filter or all=true".into(), None);
+    }
+    let limit = request.limit.unwrap_or(DEFAULT_LIMIT).min(MAX_LIMIT);
+    respond(move || source.disconnect(&filter, &request, limit)).await
 }
 
 /// Returns a list of recent [events](events.md), oldest first, with `seq`, `unix_ms`, `severity`, `name`, `text` and,

@@ -26,12 +26,22 @@ impl AdminSource for Source {
         Err(Unavailable("worker 1 did not respond".to_owned()))
     }
 
-    fn connections(&self, filter: &Filter, limit: usize) -> Result<ConnPage, Unavailable> {
+    fn connections(&self, filter: &Filter, limit: usize) -> Result<ConnPage, RequestError> {
         let all = [row(80, TcpState::Established), row(7, TcpState::CloseWait)];
         let matching: Vec<ConnRow> = all.into_iter().filter(|row| filter.matches(row)).collect();
         let matched = matching.len() as u64;
         let rows = matching.into_iter().take(limit).collect();
-        Ok(ConnPage { rows, matched, total: 2 })
+        Ok(ConnPage { rows, matched, total: 2, warnings: Vec::new() })
+    }
+
+    fn disconnect(
+        &self,
+        filter: &Filter,
+        _: &admin::DisconnectRequest,
+        limit: usize,
+    ) -> Result<admin::Disconnected, RequestError> {
+        let ConnPage { rows, matched, .. } = self.connections(filter, limit)?;
+        Ok(admin::Disconnected { rows, matched, partial: false })
     }
 
     fn events(&self, after: u64, limit: usize) -> Vec<EventRecord> {
@@ -142,6 +152,7 @@ fn row(port: u16, state: TcpState) -> ConnRow {
         },
         client: None,
         backend: None,
+        standby_backend: None,
         forwarded: false,
         mode: None,
     }

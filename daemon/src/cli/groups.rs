@@ -13,6 +13,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
         &[
             "reload",
             "backends",
+            "disconnect",
             "sticky",
             "keys",
             "switchover",

@@ -86,22 +86,26 @@ pub struct TopArgs {
 /// is optional.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Filters (src and sport refer to the service, dst and dport to the client):
-  state established       a TCP state, or: all connected synchronized
-  sport = :80             a port; also != < <= > >=
-  dport = :40000
-  src 192.0.2.100         an address, optionally with /PREFIX or :PORT
-  dst [2001:db8::1]:40000
+Filters:
+  host 192.0.2.50         any address of the connection, optionally with /PREFIX or :PORT
+  port 5432               any of its ports; also != < <= > >=
   service web             a service name
+  backend web/web1        a backend or standby: NAME, POOL/NAME or its address
+  state established       a TCP state on either side, or: all connected synchronized
+  src 192.0.2.100         like host, for the node's side; other addresses select clients
+  dst [2001:db8::1]:40000 like host, for the client and the backend
+  sport = :80             like port, for the node's side
+  dport = :40000          like port, for the client and the backend
 
 MODE is forwarded, late-bound, relayed, direct, or terminated for a built-in service.
-A relayed connection is shown as one row. STATE, RECV-Q and SEND-Q have the form client/backend.
-Filters match the addresses, ports and state of either side.
+SOURCE is the address from which the backend sees the connection. IN and OUT count the bytes from
+and to the client. A relayed connection is one row, and values such as RTT and RETRANS have the form
+client/backend.
 
 Examples:
   holdfast conns
-  holdfast conns state established sport = :80
-  holdfast conns dst 10.77.0.9
+  holdfast conns host 192.0.2.50
+  holdfast conns state established backend web1
   holdfast conns 'service web and not (dst 10.0.0.0/8 or dport < 1024)'
   holdfast conns --json state time-wait | jq length
 
@@ -126,12 +130,13 @@ pub struct ConnsArgs {
 /// one capture can run at a time.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Filters are the same as for `holdfast conns`, except for `state`. They match each packet's own addresses,
-so a relay's backend traffic must be selected explicitly: dst 10.0.5.11
+Filters are the same as for `holdfast conns`, except for `state`. They select both sides of a
+connection, so a client's packets come with those to and from its backend. Other packets, such as
+health checks, match by their own addresses.
 
 Examples:
   holdfast capture -w out.pcapng
-  holdfast capture -w out.pcapng --duration 10 dst 10.77.0.9
+  holdfast capture -w out.pcapng --duration 10 host 192.0.2.50
   holdfast capture -w - service web | tcpdump -n -r -
   holdfast capture -w - service web | wireshark -k -i -
   tshark -r out.pcapng -Y frame.comment        list dropped packets with the reason

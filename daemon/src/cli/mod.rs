@@ -57,6 +57,7 @@ pub enum Command {
     Conns(ConnsArgs),
     Capture(CaptureArgs),
     Backends(BackendsArgs),
+    Disconnect(DisconnectArgs),
     Sticky(StickyArgs),
     Events(EventsArgs),
     Switchover(SwitchoverArgs),

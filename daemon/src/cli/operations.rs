@@ -104,6 +104,42 @@ pub struct UndrainArgs {
     pub wait: WaitArgs,
 }
 
+/// Reset the connections that match a filter
+///
+/// The client and the backend each get a RST. The client can connect again, unless its service denies it. Run this
+/// command on any node. Once it has succeeded, no failover revives the connections.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Filters are the same as for `holdfast conns`.
+
+Examples:
+  holdfast disconnect --dry-run host 192.0.2.50
+  holdfast disconnect host 192.0.2.50:40000
+  holdfast disconnect service web and backend web1
+  holdfast disconnect --all
+
+Exits with 0 once no matching connection is left, even if there was none. Exits with 1 if some may
+still be open, 2 if the filter is invalid or missing, and 3 if no node responds.")]
+pub struct DisconnectArgs {
+    #[command(flatten)]
+    pub socket: SocketArgs,
+    /// List the connections without ending them
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Select every connection, in place of a filter
+    #[arg(long, conflicts_with = "filter")]
+    pub all: bool,
+    /// Print JSON
+    #[arg(long)]
+    pub json: bool,
+    /// Maximum number of rows to print; all matching connections are ended [default: 20, or 1000000 with --json]
+    #[arg(long = "rows", value_name = "ROWS")]
+    pub limit: Option<usize>,
+    /// Filter expression
+    #[arg(value_name = "FILTER")]
+    pub filter: Vec<String>,
+}
+
 /// Show what happens to connections when another release takes over
 ///
 /// Another binary or a peer may be compatible with the running node's log (clients are unaffected), only with its

@@ -77,6 +77,9 @@ pub fn capture(args: &CaptureArgs) -> anyhow::Result<ExitCode> {
         started.elapsed().as_secs_f64(),
         text::count(lost)
     ));
+    if packets == 0 {
+        conns::explain_sides(&request.filter);
+    }
 
     let written = crate::output::or_if_closed(written, ());
     written.with_context(|| format!("cannot write {}", args.write.display()))?;

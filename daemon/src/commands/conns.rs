@@ -1,9 +1,14 @@
 //! `holdfast conns`: lists the connections of a running node, like `ss`.
 
-use std::{fmt::Display, io::Write, process::ExitCode};
+use std::{
+    fmt::Display,
+    io::{self, IsTerminal, Write},
+    process::ExitCode,
+};
 
 use admin::{
     AdminClient, ConnMode, ConnPage, ConnRow, ConnStandby, ConnStats, ConnTls, Coverage, Filter,
+    filter::{Expression, Side},
 };
 
 use crate::{
@@ -17,9 +22,9 @@ use crate::{
 };
 
 const TABLE_ROWS: usize = 1000;
-const COLUMNS: [&str; 18] = [
-    "STATE", "RECV-Q", "SEND-Q", "LOCAL", "REMOTE", "SERVICE", "MODE", "BACKEND", "IN", "OUT",
-    "RTT", "CWND", "RETRANS", "IDLE", "GROUP", "REPLAY", "STANDBY", "TLS",
+const COLUMNS: [&str; 19] = [
+    "STATE", "RECV-Q", "SEND-Q", "LOCAL", "REMOTE", "SERVICE", "MODE", "BACKEND", "SOURCE", "IN",
+    "OUT", "RTT", "CWND", "RETRANS", "IDLE", "GROUP", "REPLAY", "STANDBY", "TLS",
 ];
 
 /// Lists the connections that match the filter.
@@ -41,6 +46,10 @@ pub fn conns(args: &ConnsArgs) -> anyhow::Result<ExitCode> {
 
     let text = if args.json { serde_json::to_string(&page.rows)? + "\n" } else { render(&page) };
     output::stdout().write_all(text.as_bytes())?;
+    output::warnings::print(&page.warnings);
+    if page.matched == 0 && page.total > 0 && !args.json {
+        explain_sides(&expression);
+    }
     check_complete(&page, limit)?;
     Ok(ExitCode::SUCCESS)
 }
@@ -72,13 +81,32 @@ pub fn validate_filter(words: &[String]) -> Result<String, Failure> {
     }
 }
 
-fn render(page: &ConnPage) -> String {
-    let visible = COLUMNS.map(|column| applies_to_any(column, &page.rows));
-    let mut table = Table::with_headings(&only_visible(COLUMNS, &visible));
-    for row in &page.rows {
-        table.row(only_visible(cells(row), &visible));
+/// Prints a hint if a filter that has matched nothing may have confused the sides of a connection. For a script,
+/// that result is routine.
+pub fn explain_sides(expression: &str) {
+    if !io::stderr().is_terminal() {
+        return;
     }
 
+    let has_side = |test: &Expression| matches!(test, Expression::Address { side, .. } | Expression::Port { side, .. } if *side != Side::Any);
+    if Filter::parse(expression).is_ok_and(|filter| filter.tests().iter().any(has_side)) {
+        output::eprint_line(
+            "note: src and sport select the node's side, and dst and dport the client or the backend; host and port \
+             select any side",
+        );
+    }
+}
+
+pub fn table(rows: &[ConnRow]) -> String {
+    let visible = COLUMNS.map(|column| applies_to_any(column, rows));
+    let mut table = Table::with_headings(&only_visible(COLUMNS, &visible));
+    for row in rows {
+        table.row(only_visible(cells(row), &visible));
+    }
+    table.render(0)
+}
+
+fn render(page: &ConnPage) -> String {
     let shown = page.rows.len() as u64;
     let more = page.matched.saturating_sub(shown);
     let suffix = if more > 0 {
@@ -86,19 +114,18 @@ fn render(page: &ConnPage) -> String {
     } else {
         String::new()
     };
-    format!("{}{shown} of {} connections{suffix}\n", table.render(0), page.total)
+    format!("{}{shown} of {} connections{suffix}\n", table(&page.rows), page.total)
 }
 
 /// Returns whether a column applies to any of the rows. The table omits the other columns.
 fn applies_to_any(column: &str, rows: &[ConnRow]) -> bool {
     match column {
         "MODE" => rows.iter().any(|row| row.mode.is_some()),
-        "BACKEND" => rows.iter().any(|row| row.backend.is_some()),
+        "BACKEND" | "SOURCE" => rows.iter().any(|row| row.backend.is_some()),
         "GROUP" => rows.iter().any(|row| row.group.is_some()),
         "REPLAY" => rows.iter().any(|row| row.stats.replay.is_some()),
         "STANDBY" => rows.iter().any(|row| row.stats.standby.is_some()),
         "TLS" => rows.iter().any(|row| row.stats.tls.is_some()),
-        "IN" | "OUT" => rows.iter().any(|row| row.forwarded),
         "RECV-Q" | "SEND-Q" | "RTT" | "CWND" | "RETRANS" => {
             rows.is_empty() || rows.iter().any(|row| !row.forwarded)
         }
@@ -130,11 +157,12 @@ fn cells(row: &ConnRow) -> [String; COLUMNS.len()] {
         text::printable(&row.service),
         row.mode.map_or("-", ConnMode::name).into(),
         backend.map_or("-".into(), |backend| text::printable(&backend.name)),
+        source(row),
         text::bytes(row.stats.bytes_in),
         text::bytes(row.stats.bytes_out),
-        rtt(row),
-        known(text::bytes(row.stats.cwnd)),
-        known(row.stats.retransmissions.to_string()),
+        known(both(rtt(&row.stats), leg.map(|leg| rtt(&leg.stats)))),
+        known(both(text::bytes(row.stats.cwnd), leg.map(|leg| text::bytes(leg.stats.cwnd)))),
+        known(both(row.stats.retransmissions, leg.map(|leg| leg.stats.retransmissions))),
         row.stats.idle_us.map_or("-".into(), text::duration_us),
         row.group.unwrap_or(0).to_string(),
         replay(&row.stats),
@@ -149,6 +177,11 @@ fn remote(row: &ConnRow) -> String {
         Some(client) => format!("{client} via {}", row.remote),
         None => row.remote.to_string(),
     }
+}
+
+/// Formats the endpoint from which the backend sees the connection.
+fn source(row: &ConnRow) -> String {
+    row.backend.as_ref().map_or("-".into(), |backend| backend.local.to_string())
 }
 
 /// Formats a value as `client/backend`, or just `client` if there is no backend leg.
@@ -188,12 +221,8 @@ fn coverage(coverage: Coverage) -> &'static str {
     }
 }
 
-fn rtt(row: &ConnRow) -> String {
-    match (row.stats.rtt_us, row.stats.rtt_var_us) {
-        (Some(rtt_us), Some(var_us)) => format!("{rtt_us}/{var_us} us"),
-        (Some(rtt_us), None) => format!("{rtt_us} us"),
-        (None, _) => "-".into(),
-    }
+fn rtt(stats: &ConnStats) -> String {
+    stats.rtt_us.map_or("-".into(), text::duration_us)
 }
 
 #[cfg(test)]
@@ -225,6 +254,7 @@ mod tests {
             },
             client: None,
             backend: None,
+            standby_backend: None,
             forwarded: false,
             mode: None,
         }
@@ -233,6 +263,7 @@ mod tests {
     fn relayed() -> ConnRow {
         let backend = BackendLeg {
             name: "pg1\x1b[2J".into(),
+            pool: Some("db".into()),
             state: TcpState::SynSent,
             local: ([10, 77, 0, 100], 2000).into(),
             remote: ([10, 0, 5, 11], 5432).into(),
@@ -242,6 +273,7 @@ mod tests {
                 rto_us: 1_000_000,
                 cwnd: 14_600,
                 mss: 1460,
+                retransmissions: 11,
                 bytes_in: 8,
                 bytes_out: 9,
                 idle_us: Some(1),
@@ -252,7 +284,8 @@ mod tests {
     }
 
     fn lines(rows: Vec<ConnRow>) -> Vec<String> {
-        let text = render(&ConnPage { matched: rows.len() as u64, total: 9, rows });
+        let text =
+            render(&ConnPage { matched: rows.len() as u64, total: 9, rows, warnings: Vec::new() });
         text.lines().map(|line| line.split_whitespace().collect::<Vec<_>>().join(" ")).collect()
     }
 
@@ -262,10 +295,10 @@ mod tests {
         assert_eq!(
             lines,
             [
-                "STATE RECV-Q SEND-Q LOCAL REMOTE SERVICE BACKEND RTT CWND RETRANS IDLE",
+                "STATE RECV-Q SEND-Q LOCAL REMOTE SERVICE BACKEND SOURCE IN OUT RTT CWND RETRANS IDLE",
                 "established/syn-sent 1/3 2/4 10.77.0.100:5432 10.77.0.9:40000 db pg1\\u{1b}[2J \
-                 120/10 us 14.0 KiB 5 -",
-                "established 1 2 10.77.0.100:5432 10.77.0.9:40000 db - 120/10 us 14.0 KiB 5 -",
+                 10.77.0.100:2000 6 B 7 B 120 us/- 14.0 KiB/14.3 KiB 5/11 -",
+                "established 1 2 10.77.0.100:5432 10.77.0.9:40000 db - - 6 B 7 B 120 us 14.0 KiB 5 -",
                 "2 of 9 connections",
             ]
         );
@@ -275,8 +308,8 @@ mod tests {
     fn forwarded_connection_has_bytes_instead_of_queues() {
         let forwarded = || ConnRow { forwarded: true, ..relayed() };
         let only_forwarded = lines(vec![forwarded()]);
-        assert_eq!(only_forwarded[0], "STATE LOCAL REMOTE SERVICE BACKEND IN OUT IDLE");
-        let row = "established 10.77.0.100:5432 10.77.0.9:40000 db pg1\\u{1b}[2J 6 B 7 B -";
+        assert_eq!(only_forwarded[0], "STATE LOCAL REMOTE SERVICE BACKEND SOURCE IN OUT IDLE");
+        let row = "established 10.77.0.100:5432 10.77.0.9:40000 db pg1\\u{1b}[2J 10.77.0.100:2000 6 B 7 B -";
         assert_eq!(only_forwarded[1], row);
         let mixed = lines(vec![forwarded(), self::row()]);
         assert!(mixed[1].starts_with("established - - 10.77.0.100:5432"), "{mixed:?}");
@@ -289,13 +322,13 @@ mod tests {
         assert_eq!(serde_json::to_value(&late).unwrap()["mode"], "late-bound");
 
         let lines = lines(vec![late]);
-        assert_eq!(lines[0], "STATE LOCAL REMOTE SERVICE MODE BACKEND IN OUT IDLE");
+        assert_eq!(lines[0], "STATE LOCAL REMOTE SERVICE MODE BACKEND SOURCE IN OUT IDLE");
         assert!(lines[1].contains(" db late-bound pg1"), "{lines:?}");
     }
 
     #[test]
     fn truncation_by_the_node_is_an_error() {
-        let page = |matched| ConnPage { matched, total: 9, rows: vec![row(), row()] };
+        let page = |matched| ConnPage { matched, rows: vec![row(), row()], ..ConnPage::default() };
         assert!(check_complete(&page(2), usize::MAX).is_ok());
         assert!(check_complete(&page(3), 2).is_ok(), "the user requested this limit");
         let error = check_complete(&page(3), usize::MAX).unwrap_err().to_string();
@@ -305,8 +338,11 @@ mod tests {
     #[test]
     fn backend_column_is_omitted_without_relays() {
         let lines = lines(vec![row()]);
-        assert_eq!(lines[0], "STATE RECV-Q SEND-Q LOCAL REMOTE SERVICE RTT CWND RETRANS IDLE");
-        let row = "established 1 2 10.77.0.100:5432 10.77.0.9:40000 db 120/10 us 14.0 KiB 5 -";
+        assert_eq!(
+            lines[0],
+            "STATE RECV-Q SEND-Q LOCAL REMOTE SERVICE IN OUT RTT CWND RETRANS IDLE"
+        );
+        let row = "established 1 2 10.77.0.100:5432 10.77.0.9:40000 db 6 B 7 B 120 us 14.0 KiB 5 -";
         assert_eq!(lines[1], row);
     }
 

@@ -4,6 +4,7 @@ pub mod backends;
 pub mod capture;
 pub mod check;
 pub mod conns;
+pub mod disconnect;
 pub mod docs;
 pub mod doctor;
 pub mod events;

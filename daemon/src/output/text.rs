@@ -61,6 +61,11 @@ pub fn count(number: u64) -> String {
     text
 }
 
+/// Formats a number of connections, e.g. `1 connection`.
+pub fn connections(number: u64) -> String {
+    format!("{} connection{}", count(number), if number == 1 { "" } else { "s" })
+}
+
 /// Formats a short duration with three significant digits, e.g. `850 ns`, `1.25 us`, `12.5 ms`.
 pub fn duration_ns(ns: u64) -> String {
     const UNITS: [&str; 3] = ["us", "ms", "s"];

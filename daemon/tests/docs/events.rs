@@ -28,6 +28,7 @@ claim_failed: The `node.claim` command failed, and will be retried. Action: Run 
 client_certificate_refused: A client's certificate was refused. Each worker logs up to ten of these per second.
 connection_ended: A connection ended. See the [connection log](load-balancing.md#connection-log).
 digest_mismatch: Action: See `diverged`.
+disconnected: An operator [ended connections](operations.md#disconnect-clients). The event has the filter and their number.
 fence_began: The fence command started. Action: See `fencing`.
 fence_called_off: Fencing was canceled because the peer responded again.
 fence_done: The fence command succeeded. Action: See `fencing`.
@@ -132,8 +133,9 @@ fn add_other_events(events: &mut Events) {
             let (before_call, _) = source[..at].rsplit_once("!(").expect(&path);
             let level = before_call.split_whitespace().next_back().expect(&path);
             let name = identifier(&source[at + FIELD.len()..]);
-            let retention = format!("events.push(None, Severity::Warning, \"{name}\"");
-            add(events, name, level).is_retained |= source.contains(&retention);
+            let retention =
+                |line: &str| line.contains("events.push(") && line.contains(&format!("\"{name}\""));
+            add(events, name, level).is_retained |= source.lines().any(retention);
         }
     }
 }

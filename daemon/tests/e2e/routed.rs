@@ -423,6 +423,11 @@ fn primary_counts_limits_and_ends_the_connections_that_other_nodes_forward() {
     assert_reset(&aborted.backend);
     await_end(&lab, primary, &["client_reset"]);
 
+    let disconnected = Connection::open(&lab, &listener, FORWARDED[0]);
+    disconnected.exchange(1_000_000, 1_000_000);
+    lab.holdfast("disconnect", primary, &["service", "s1000"]);
+    [&disconnected.client, &disconnected.backend].into_iter().for_each(assert_reset);
+
     let ended = Connection::open(&lab, &listener, FORWARDED[0]);
     ended.exchange(1_000_000, 1_000_000);
     lab.holdfast("backends", primary, &["disable", "s1000/x"]);

@@ -14,8 +14,8 @@ use engine::network::Network;
 use engine::pool::{BackendCounts, PoolCounts};
 use engine::settings::BackendConfig;
 use engine::shard::{
-    BackendUpdate, ConnectionInfo, Coverage, ForwardedInfo, MemoryUse, Misfit, Protection,
-    ReplayCause, Staleness, StandbyCounts,
+    BackendUpdate, ConnectionInfo, Coverage, ForwardedInfo, MemoryUse, Misfit, OpenClient,
+    Protection, ReplayCause, Staleness, StandbyCounts,
 };
 use engine::tcp::State;
 use engine::tls::{Details, TlsCounts};
@@ -31,6 +31,7 @@ use crate::loaded_settings::LoadedSettings;
 
 const CAPACITY: usize = 16;
 pub const CONNECTIONS_PER_CHUNK: usize = 256;
+pub const CLIENTS_PER_DISCONNECT: usize = 32;
 
 /// A query to a worker, with the channel for the response.
 #[derive(Debug)]
@@ -75,6 +76,27 @@ pub enum Query {
     /// Starts or stops capturing frames on the service LAN. The response is the previous tap, because the worker must
     /// not free it.
     Capture(Option<Box<Tap>>, Sender<Option<Box<Tap>>>),
+    /// Shows some connections to the running capture, so that it can select both of their sides. The response is the
+    /// start of the next chunk.
+    ShowToCapture(ListCursor, Sender<Option<ListCursor>>),
+    Disconnect(Box<DisconnectBatch>, Sender<DisconnectOutcome>),
+}
+
+/// Clients of one shard whose connections are to be reset.
+#[derive(Clone, Debug)]
+pub struct DisconnectBatch {
+    pub shard: u16,
+    pub clients: ArrayVec<OpenClient, CLIENTS_PER_DISCONNECT>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DisconnectOutcome {
+    /// The connections have ended, but the backups may not know that yet.
+    Logged,
+    /// The shard cannot take any input now, so the query must be repeated.
+    Blocked,
+    /// The worker does not serve the shard.
+    Inactive,
 }
 
 /// Drains a removed backend. Its indices differ between shards, so each shard looks them up.
@@ -189,10 +211,14 @@ pub struct TrafficSample {
 pub struct ListedConnection {
     /// The connection, or the client leg of a relay.
     pub client: ConnectionInfo,
+    /// `None` if the connection has ended, or is a backend leg without a client.
+    pub open: Option<OpenClient>,
     /// The original client endpoint, if an upstream proxy has reported it.
     pub original_client: Option<Endpoint>,
     /// The backend leg of a relay.
     pub backend: Option<ConnectionInfo>,
+    /// The name of the backend's pool.
+    pub pool: Option<String>,
     /// The index of the backend's pool, and of the backend within that pool.
     pub backend_index: Option<(u16, u16)>,
     /// The backend's name, if a reload has removed it.
@@ -205,6 +231,7 @@ pub struct ListedConnection {
     pub protection: Option<Protection>,
     /// The index of a protected client's standby within its pool.
     pub standby: Option<u16>,
+    pub standby_leg: Option<ConnectionInfo>,
     /// The standby's name, if a reload has removed it.
     pub removed_standby: Option<String>,
     /// The client's TLS session, once its handshake has completed.
@@ -215,6 +242,10 @@ pub struct ListedConnection {
 pub struct ListedForwarded {
     /// The connection, with the latest byte counts available on this node.
     pub info: ForwardedInfo,
+    /// `None` if the connection has ended.
+    pub open: Option<OpenClient>,
+    /// The name of the backend's pool.
+    pub pool: Option<String>,
     /// Whether the backend replies directly to the client.
     pub is_direct: bool,
     /// The backend's name, if a reload has removed it.

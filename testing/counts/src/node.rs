@@ -356,9 +356,10 @@ impl BenchCluster {
     /// Starts a packet capture on the primary, with a filter that matches no packets.
     #[must_use]
     pub fn capturing(mut self) -> BenchCluster {
-        let side = capture::condition::Side::Remote;
-        let condition = Some(capture::condition::Condition::Ports(side, 1..=1));
-        let wanted = capture::CaptureConfig { condition, snap_len: 2000, capacity: 1 << 20 };
+        let side = capture::condition::Side::Client;
+        let condition = capture::condition::Condition::Endpoint(side, None, 1..=1);
+        let selection = Some(capture::Selection::new(condition, 1000).into());
+        let wanted = capture::CaptureConfig { selection, snap_len: 2000, capacity: 1 << 20 };
         let (response, receiver) = bounded(1);
         let query = Query::Capture(Some(Box::new(capture::channel(&wanted).0)), response);
         self.primary.queries[0].try_send(query).expect("the worker is alive");

@@ -55,6 +55,7 @@ fn rows() -> Vec<ConnRow> {
         stats: ConnStats::default(),
         client: None,
         backend: None,
+        standby_backend: None,
         forwarded: false,
         mode: None,
     };
@@ -82,10 +83,25 @@ impl AdminSource for Source {
         Err(Unavailable("worker 1 did not respond".to_owned()))
     }
 
-    fn connections(&self, filter: &Filter, limit: usize) -> Result<ConnPage, Unavailable> {
+    fn connections(&self, filter: &Filter, limit: usize) -> Result<ConnPage, RequestError> {
         let matching: Vec<_> = rows().into_iter().filter(|row| filter.matches(row)).collect();
         let matched = matching.len() as u64;
-        Ok(ConnPage { rows: matching.into_iter().take(limit).collect(), matched, total: 3 })
+        Ok(ConnPage {
+            rows: matching.into_iter().take(limit).collect(),
+            matched,
+            total: 3,
+            warnings: Vec::new(),
+        })
+    }
+
+    fn disconnect(
+        &self,
+        filter: &Filter,
+        _: &admin::DisconnectRequest,
+        limit: usize,
+    ) -> Result<admin::Disconnected, RequestError> {
+        let ConnPage { rows, matched, .. } = self.connections(filter, limit)?;
+        Ok(admin::Disconnected { rows, matched, partial: false })
     }
 
     fn events(&self, after: u64, limit: usize) -> Vec<EventRecord> {

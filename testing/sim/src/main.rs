@@ -34,7 +34,7 @@ const MIN_WORLDS: u64 = 300;
 #[derive(Debug, Parser)]
 struct Args {
     /// Number of worlds to run after the regression list. The default level first runs the same number of additional
-    /// worlds: an equal share each at the levels `groups`, `replay`, and `mixed` to `late-binding`.
+    /// worlds: an equal share each at the levels `groups`, `replay`, and `mixed` to `disconnects`.
     #[arg(long, default_value_t = 1000)]
     seeds: u64,
     /// Run this number of worlds at every level, and no regression list.

@@ -1,3 +1,4 @@
+use super::parser::MAX_DEPTH;
 use super::*;
 use crate::{BackendLeg, ConnStats};
 use proptest::prelude::*;
@@ -13,6 +14,7 @@ fn row(local: &str, remote: &str, state: TcpState, service: &str) -> ConnRow {
         stats: ConnStats::default(),
         client: None,
         backend: None,
+        standby_backend: None,
         forwarded: false,
         mode: None,
     }
@@ -22,6 +24,7 @@ fn row(local: &str, remote: &str, state: TcpState, service: &str) -> ConnRow {
 fn relayed() -> ConnRow {
     let backend = BackendLeg {
         name: "pg1".into(),
+        pool: Some("db".into()),
         state: TcpState::SynSent,
         local: "10.77.0.100:2000".parse().unwrap(),
         remote: "10.0.5.11:5432".parse().unwrap(),
@@ -79,8 +82,43 @@ fn relayed_connection_matches_on_either_leg() {
         ("dport != :5433", true),
         ("not dst 10.0.5.11", false),
         ("state close-wait", false),
+        ("host 10.77.0.9", true),
+        ("host 10.77.0.100:80", true),
+        ("host 10.0.5.0/24", true),
+        ("host 10.0.5.11:80", false),
+        ("host != 10.0.5.11", false),
+        ("port 2000 port = :40001 port 5432", true),
+        ("port > 50000", false),
+        ("backend pg1", true),
+        ("backend db/pg1", true),
+        ("backend 10.0.5.11", true),
+        ("backend 10.0.5.11:5432", true),
+        ("backend 10.0.5.11:5433", false),
+        ("backend 10.77.0.9", false),
+        ("backend web/pg1", false),
+        ("backend pg", false),
+        ("backend != pg1", false),
     ] {
         let filter = Filter::parse(expression).unwrap();
+        assert_eq!(filter.matches(&relayed()), expected, "{expression}");
+    }
+}
+
+#[test]
+fn address_on_the_impossible_side_means_the_other_one() {
+    let own = ["10.77.0.100", "10.77.0.101"].map(|vip| vip.parse().unwrap());
+    for (expression, expected) in [
+        ("src 10.77.0.9", true),
+        ("not src 10.77.0.9:40001", false),
+        ("dst 10.77.0.100:80", true),
+        ("src 10.77.0.100", true),
+        ("src 10.77.0.101", false),
+        ("dst 10.77.0.101", false),
+        // A network of clients must not select everyone through a backend or a VIP in it.
+        ("src 10.0.5.0/24", false),
+        ("dst 10.77.0.96/28", false),
+    ] {
+        let filter = Filter::parse(expression).unwrap().for_node(&own);
         assert_eq!(filter.matches(&relayed()), expected, "{expression}");
     }
 }
@@ -108,8 +146,10 @@ fn error(expression: &str, column: usize, part: &str) {
 
 #[test]
 fn errors_point_at_the_column() {
-    error("port = 80", 1, "invalid condition");
+    error("prot = 80", 1, "invalid condition");
     error("sport = :80 and", 16, "missing");
+    error("backend", 8, "POOL/NAME");
+    error("host db1", 6, "invalid address");
     error("sport 80", 7, "invalid operator");
     error("sport = 65536", 9, "invalid port");
     error("src 10.0.0.0/33", 5, "prefix");
@@ -154,7 +194,7 @@ proptest! {
     #[test]
     fn arbitrary_token_sequences_never_panic(words in prop::collection::vec(
         prop::sample::select(vec![
-            "src", "dst", "sport", "dport", "state", "service", "and", "or", "not", "(", ")",
+            "src", "dst", "sport", "dport", "host", "port", "backend", "state", "service", "and", "or", "not", "(", ")",
             "=", "!=", "10.0.0.0/8", ":80", "established", "web", "[::1]:80", "*",
         ]), 0..20)) {
         let _ = Filter::parse(&words.join(" "));

@@ -2,7 +2,6 @@
 //! one capture runs at a time, because each costs the workers CPU time and memory.
 
 use std::{
-    ops::RangeInclusive,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -11,21 +10,15 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use admin::{
-    CaptureRequest, CaptureStream, Filter, RequestError, Unavailable,
-    filter::{Compare, Expression, Network, Side as End},
-};
+use admin::{CaptureRequest, CaptureStream, RequestError, Unavailable};
 use config::NodeConfig;
-use engine::settings::ServiceSettings;
 use pcap_file::pcapng::PcapNgWriteError;
 use tokio::sync::mpsc::{self, error::TrySendError};
 use tracing::{info, warn};
 use worker::{
     Clock, MonotonicClock, Query, WakingSender,
-    capture::{
-        self, CaptureConfig, Captured, Direction, Reader,
-        condition::{self, Condition, Side},
-    },
+    capture::{self, CaptureConfig, Captured, Direction, Reader, Selection, condition::Condition},
+    query::ListCursor,
 };
 
 use super::sources::send_query;
@@ -61,37 +54,44 @@ impl Captures {
         self.running.load(Ordering::Relaxed)
     }
 
-    /// Starts a capture on all networks.
+    /// Starts a capture on all networks. `workers` has the channels of all groups, ordered by group.
     ///
     /// # Errors
-    /// Fails if another capture is running, the filter does not apply to packets, or a poll loop is stuck.
+    /// Fails if another capture is running, or a poll loop is stuck.
     pub fn start(
         &self,
-        (filter, request): (&Filter, CaptureRequest),
+        (condition, request): (Option<Condition>, CaptureRequest),
         config: &NodeConfig,
-        workers: Vec<WakingSender<Query>>,
+        workers: &[WakingSender<Query>],
         clock: MonotonicClock,
     ) -> Result<CaptureStream, RequestError> {
-        let condition = filter
-            .expression()
-            .map(|expression| condition(expression, &config.cluster.services))
-            .transpose();
-        let condition = condition.map_err(RequestError::BadRequest)?;
         if self.running.swap(true, Ordering::Acquire) {
             let message =
                 "another capture is running on this node; stop it or wait for it to finish";
             return Err(RequestError::Conflict(message.into()));
         }
         let running = Running(Arc::clone(&self.running));
+
+        let capacity = config.cluster.connection_capacity() as usize;
+        let selection = condition.map(|condition| Arc::new(Selection::new(condition, capacity)));
+        let scanned = if selection.is_some() { workers } else { &[] };
+        let mut scan = Scan { workers: scanned.to_vec(), next: 0, cursor: ListCursor::default() };
+
         let snap_len = request.snaplen as usize;
-        let settings = CaptureConfig { condition, snap_len, capacity: RING_BYTES };
+        let settings = CaptureConfig { selection, snap_len, capacity: RING_BYTES };
         let topology = Arc::new(config.node.topology(&config.cluster.vips));
+        let workers = workers[..config.node.cores.len()].to_vec();
         let mut taps = Taps { workers, readers: Vec::new(), _running: running };
         for worker in &taps.workers {
             let (mut tap, reader) = capture::channel(&settings);
             tap.topology = Some(Arc::clone(&topology));
             send_query(worker, |reply| Query::Capture(Some(Box::new(tap)), reply))?;
             taps.readers.push(reader);
+        }
+        while scan.advance()? {}
+        // Until now, the taps could not tell which packets belong together.
+        for reader in &mut taps.readers {
+            reader.restart();
         }
 
         let lan = (config.node.lan.device.as_str(), "service LAN");
@@ -105,7 +105,7 @@ impl Captures {
         thread::Builder::new()
             .name("capture".into())
             .spawn(move || {
-                if let Err(error) = recording.run(&chunks) {
+                if let Err(error) = recording.run(scan, &chunks) {
                     warn!("packet capture aborted: {error}");
                 }
             })
@@ -128,6 +128,28 @@ impl Drop for Taps {
             // A stuck worker stops capturing when it next processes its queries.
             drop(send_query(worker, |reply| Query::Capture(None, reply)));
         }
+    }
+}
+
+/// Shows the existing connections to the taps. It keeps going round, because a backup sends no SYN from which its taps
+/// could learn of a new connection.
+struct Scan {
+    workers: Vec<WakingSender<Query>>,
+    next: usize,
+    cursor: ListCursor,
+}
+
+impl Scan {
+    /// Shows one chunk. Returns false if that has completed a pass.
+    fn advance(&mut self) -> Result<bool, Unavailable> {
+        let Some(worker) = self.workers.get(self.next) else { return Ok(false) };
+        let cursor = send_query(worker, |reply| Query::ShowToCapture(self.cursor, reply))?;
+
+        self.cursor = cursor.unwrap_or_default();
+        if cursor.is_none() {
+            self.next = (self.next + 1) % self.workers.len();
+        }
+        Ok(cursor.is_some() || self.next > 0)
     }
 }
 
@@ -169,7 +191,11 @@ impl Recording {
         }
     }
 
-    fn run(mut self, chunks: &mpsc::Sender<Vec<u8>>) -> Result<(), PcapNgWriteError> {
+    fn run(
+        mut self,
+        mut scan: Scan,
+        chunks: &mpsc::Sender<Vec<u8>>,
+    ) -> Result<(), PcapNgWriteError> {
         let deadline_ns = self.clock.now_ns().saturating_add(self.request.seconds * 1_000_000_000);
         let (mut before_ns, mut is_full) = (0, false);
         while !is_full && self.clock.now_ns() < deadline_ns {
@@ -192,6 +218,8 @@ impl Recording {
                 is_full = !self.write(before_ns)?;
                 before_ns = now_ns;
             }
+            // A worker that is stuck gets the same chunk again.
+            let _stuck = scan.advance();
             thread::sleep(POLL_INTERVAL);
         }
         if !is_full {
@@ -251,133 +279,5 @@ impl Recording {
             self.written += self.file.write_pcapng_block(pcapng::statistics(now, lost))? as u64;
         }
         Ok(())
-    }
-}
-
-/// Translates a connection filter into a condition on packets. `src` and `sport` refer to the
-/// connection's local end, and `dst` and `dport` to its remote end, whatever a packet's direction.
-fn condition(expression: &Expression, services: &[ServiceSettings]) -> Result<Condition, String> {
-    let translate = |parts: &[Expression]| -> Result<Vec<_>, String> {
-        parts.iter().map(|part| condition(part, services)).collect()
-    };
-
-    Ok(match expression {
-        Expression::Any(parts) => Condition::Any(translate(parts)?),
-        Expression::All(parts) => Condition::All(translate(parts)?),
-        Expression::Not(part) => Condition::Not(Box::new(condition(part, services)?)),
-        Expression::Address { side, network, port, equal: wanted } => {
-            let network = network.map(|Network { address, prefix }| {
-                let network = condition::Network::new(address.into(), prefix);
-                Condition::Network(packet_side(*side), network)
-            });
-            let port = port.map(|port| Condition::Ports(packet_side(*side), port..=port));
-            negate_unless(Condition::All(network.into_iter().chain(port).collect()), *wanted)
-        }
-        Expression::Port { side, compare, port } => {
-            port_condition(packet_side(*side), *compare, *port)
-        }
-        Expression::Service { name, equal: wanted } => {
-            let Some(service) = services.iter().find(|service| service.name == *name) else {
-                let known: Vec<_> = services.iter().map(|known| known.name.as_str()).collect();
-                let known = known.join(", ");
-                return Err(format!("unknown service {name:?}: expected one of {known}"));
-            };
-            negate_unless(packets_of(service), *wanted)
-        }
-        Expression::State(_) => {
-            let message = "cannot filter packets by state; use src, dst, sport, dport or service";
-            return Err(message.into());
-        }
-    })
-}
-
-fn port_condition(side: Side, compare: Compare, port: u16) -> Condition {
-    // No port is below 0 or above 65535, so those comparisons yield an empty range.
-    let none = RangeInclusive::new(1, 0);
-    let ports = match compare {
-        Compare::Equal | Compare::NotEqual => port..=port,
-        Compare::Less => port.checked_sub(1).map_or(none, |last| 0..=last),
-        Compare::LessOrEqual => 0..=port,
-        Compare::Greater => port.checked_add(1).map_or(none, |first| first..=u16::MAX),
-        Compare::GreaterOrEqual => port..=u16::MAX,
-    };
-    negate_unless(Condition::Ports(side, ports), compare != Compare::NotEqual)
-}
-
-fn packets_of(service: &ServiceSettings) -> Condition {
-    let ports = service.port_ranges();
-    let ports = ports.map(|range| Condition::Ports(Side::Local, range.first()..=range.last()));
-    let vips = service.vips.iter().map(|&vip| {
-        let bits = if vip.is_ipv4() { 32 } else { 128 };
-        Condition::Network(Side::Local, condition::Network::new(vip, bits))
-    });
-    let (ports, vips) = (one_of(ports.collect()), one_of(vips.collect()));
-    if service.vips.is_empty() { ports } else { Condition::All(vec![ports, vips]) }
-}
-
-fn one_of(mut conditions: Vec<Condition>) -> Condition {
-    match conditions.pop() {
-        Some(only) if conditions.is_empty() => only,
-        last => Condition::Any(conditions.into_iter().chain(last).collect()),
-    }
-}
-
-fn packet_side(side: End) -> Side {
-    match side {
-        End::Local => Side::Local,
-        End::Remote => Side::Remote,
-    }
-}
-
-fn negate_unless(condition: Condition, wanted: bool) -> Condition {
-    if wanted { condition } else { Condition::Not(Box::new(condition)) }
-}
-
-#[cfg(test)]
-mod tests {
-    use engine::settings::ServiceKind;
-
-    use super::*;
-
-    fn parse_condition(filter: &str) -> Result<Condition, String> {
-        let services = [ServiceSettings::new("web", 80, ServiceKind::Echo)];
-        condition(Filter::parse(filter).unwrap().expression().unwrap(), &services)
-    }
-
-    #[test]
-    fn connection_filter_becomes_packet_condition() {
-        let web = Condition::Ports(Side::Local, 80..=80);
-        assert_eq!(parse_condition("service web"), Ok(web.clone()));
-        assert_eq!(parse_condition("sport != 80"), Ok(Condition::Not(Box::new(web.clone()))));
-        assert_eq!(
-            parse_condition("dport > 1023"),
-            Ok(Condition::Ports(Side::Remote, 1024..=u16::MAX))
-        );
-        let net = condition::Network::new("10.0.0.0".parse().unwrap(), 8);
-        let client =
-            vec![Condition::Network(Side::Remote, net), Condition::Ports(Side::Remote, 7..=7)];
-        let both = Condition::All(vec![web, Condition::All(client)]);
-        assert_eq!(parse_condition("service web dst 10.0.0.0/8:7"), Ok(both));
-    }
-
-    #[test]
-    fn service_matches_by_ports_and_addresses() {
-        let mut ftp = ServiceSettings::new("ftp", 21, ServiceKind::Echo);
-        ftp.ports = ["21", "50000-50100"].map(|range| range.parse().unwrap()).to_vec();
-        let ports = Condition::Any(
-            [21..=21, 50_000..=50_100].map(|p| Condition::Ports(Side::Local, p)).into(),
-        );
-        assert_eq!(packets_of(&ftp), ports);
-        ftp.vips = vec!["192.0.2.7".parse().unwrap()];
-        let vip = condition::Network::new(ftp.vips[0], 32);
-        let both = Condition::All(vec![ports, Condition::Network(Side::Local, vip)]);
-        assert_eq!(packets_of(&ftp), both);
-    }
-
-    #[test]
-    fn filter_not_applicable_to_packets_is_rejected() {
-        let error = |filter| parse_condition(filter).unwrap_err();
-        assert!(error("state established").contains("cannot filter packets by state"));
-        assert!(error("sport = 80 or service wbe").contains("expected one of web"));
     }
 }

@@ -2,6 +2,7 @@
 
 mod capture;
 mod event_log;
+mod filters;
 mod groups;
 mod health;
 pub(super) mod latency;

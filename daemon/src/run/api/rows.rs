@@ -16,6 +16,12 @@ use worker::query::{ListedConnection, ListedForwarded};
 /// Returns the row for a connection that terminates at this node.
 pub fn row(shard: u16, listed: &ListedConnection, cluster: &Cluster) -> ConnRow {
     let info = &listed.client;
+    let backend = listed.backend_index.and_then(|index| backend_name(index, cluster));
+    let backend = listed.removed_backend.clone().or(backend);
+    let standby_index = listed.backend_index.map(|(pool, _)| pool).zip(listed.standby);
+    let standby = standby_index.and_then(|index| backend_name(index, cluster));
+    let standby = listed.removed_standby.clone().or(standby);
+
     ConnRow {
         group: None,
         shard,
@@ -26,15 +32,13 @@ pub fn row(shard: u16, listed: &ListedConnection, cluster: &Cluster) -> ConnRow 
         stats: ConnStats {
             replay: listed.coverage.map(coverage),
             replay_cause: listed.replay_cause.map(|cause| cause.name().to_owned()),
-            standby: standby(listed, cluster),
+            standby: listed.protection.map(|state| protection(state, standby.clone())),
             tls: listed.tls.as_ref().map(tls).map(Box::new),
             ..stats(info)
         },
         client: listed.original_client.as_ref().map(socket_address),
-        backend: listed.backend.as_ref().map(|info| {
-            let name = listed.backend_index.and_then(|index| backend_name(index, cluster));
-            Box::new(backend_leg(info, listed.removed_backend.clone().or(name)))
-        }),
+        backend: listed.backend.as_ref().map(|leg| backend_leg(leg, listed, backend)),
+        standby_backend: listed.standby_leg.as_ref().map(|leg| backend_leg(leg, listed, standby)),
         forwarded: false,
         mode: Some(mode(listed, cluster)),
     }
@@ -42,7 +46,9 @@ pub fn row(shard: u16, listed: &ListedConnection, cluster: &Cluster) -> ConnRow 
 
 /// Returns the row for a forwarded connection. Queue sizes and RTTs are known only to its endpoints.
 pub fn forwarded_row(shard: u16, listed: &ListedForwarded, cluster: &Cluster) -> ConnRow {
-    let ListedForwarded { info, is_direct, removed_backend, state: tcp_state, idle_us } = listed;
+    let ListedForwarded {
+        info, pool, is_direct, removed_backend, state: tcp_state, idle_us, ..
+    } = listed;
     let (bytes_in, bytes_out) = (info.reported.bytes_in, info.reported.bytes_out);
     let stats = ConnStats { bytes_in, bytes_out, idle_us: *idle_us, ..ConnStats::default() };
     let backend = BackendLeg {
@@ -50,6 +56,7 @@ pub fn forwarded_row(shard: u16, listed: &ListedForwarded, cluster: &Cluster) ->
             .clone()
             .or_else(|| backend_name(info.backend_indices, cluster))
             .unwrap_or_else(|| info.backend.remote.to_string()),
+        pool: pool.clone(),
         state: state(*tcp_state),
         local: socket_address(&info.backend.local),
         remote: socket_address(&info.backend.remote),
@@ -71,6 +78,7 @@ pub fn forwarded_row(shard: u16, listed: &ListedForwarded, cluster: &Cluster) ->
         stats,
         client: info.behind.as_ref().map(socket_address),
         backend: Some(Box::new(backend)),
+        standby_backend: None,
         forwarded: true,
         mode: Some(mode),
     }
@@ -86,14 +94,19 @@ fn mode(listed: &ListedConnection, cluster: &Cluster) -> ConnMode {
     if listed.backend.is_some() || is_relay() { ConnMode::Relayed } else { ConnMode::Terminated }
 }
 
-fn backend_leg(info: &ConnectionInfo, name: Option<String>) -> BackendLeg {
-    BackendLeg {
+fn backend_leg(
+    info: &ConnectionInfo,
+    client: &ListedConnection,
+    name: Option<String>,
+) -> Box<BackendLeg> {
+    Box::new(BackendLeg {
         name: name.unwrap_or_else(|| info.flow.remote.to_string()),
+        pool: client.pool.clone(),
         state: state(info.state),
         local: socket_address(&info.flow.local),
         remote: socket_address(&info.flow.remote),
         stats: stats(info),
-    }
+    })
 }
 
 /// Returns the backend's name, or `None` if the backend has been removed from the pool.
@@ -135,15 +148,11 @@ fn tls(details: &Details) -> ConnTls {
     }
 }
 
-fn standby(listed: &ListedConnection, cluster: &Cluster) -> Option<ConnStandby> {
-    let index = listed.backend_index.map(|(pool, _)| pool).zip(listed.standby);
-    Some(match listed.protection?.cause() {
-        None => {
-            let name = index.and_then(|index| backend_name(index, cluster));
-            ConnStandby::Protected { backend: listed.removed_standby.clone().or(name) }
-        }
+fn protection(state: shard::Protection, backend: Option<String>) -> ConnStandby {
+    match state.cause() {
+        None => ConnStandby::Protected { backend },
         Some(cause) => ConnStandby::Unprotected { cause: cause.name().to_owned() },
-    })
+    }
 }
 
 fn coverage(coverage: shard::Coverage) -> Coverage {

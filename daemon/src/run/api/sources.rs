@@ -1,8 +1,10 @@
 //! The data source of the admin API. Queries the poll loops and the members, and combines their replies.
 
 mod backends;
+mod connections;
 mod decisions;
 mod detours;
+mod long_commands;
 mod networks;
 mod peers;
 mod removed;
@@ -19,10 +21,10 @@ use std::{
 
 use admin::{
     AdminSource, BackendCommand, BackendStatus, Candidate, CaptureRequest, CaptureStream, ConnPage,
-    ConnRow, ConnectionCounts, EventRecord, Filter, GroupStatus, KeyNames, LatencyPeriod,
-    LatencyReport, LinkStatus, MemoryStatus, PoolStatus, ReloadPreview, ReloadReport, RequestError,
-    ServiceStatus, StateTransferStatus, Status, StickyCleared, StickyFilter, StickyPage,
-    Unavailable, VipStatus, WorkerStatus, types::Counters,
+    ConnectionCounts, DisconnectRequest, Disconnected, EventRecord, Filter, GroupStatus, KeyNames,
+    LatencyPeriod, LatencyReport, LinkStatus, MemoryStatus, PoolStatus, ReloadPreview,
+    ReloadReport, RequestError, ServiceStatus, StateTransferStatus, Status, StickyCleared,
+    StickyFilter, StickyPage, Unavailable, VipStatus, WorkerStatus, types::Counters,
 };
 use controlplane::{
     Accepted, MemberStatus, NodeName, Offer, Origin, ReloadView, RoleCommand, status::PeerStatus,
@@ -36,10 +38,10 @@ use runner::{Control, Request};
 use tracing::info;
 use worker::{
     Clock, LoadedSettings, MonotonicClock, Query, WakingSender,
-    query::{ListCursor, ShardSummary, Summary},
+    query::{ShardSummary, Summary},
 };
 
-use super::{EventLog, capture::Captures, groups, health, latency, rows, tls};
+use super::{EventLog, capture::Captures, groups, health, latency, tls};
 use crate::run::host_mode;
 use crate::run::{
     nics::NicStatus,
@@ -257,33 +259,17 @@ impl AdminSource for Sources {
         })
     }
 
-    fn connections(&self, filter: &Filter, limit: usize) -> Result<ConnPage, Unavailable> {
-        let mut page = ConnPage::default();
-        for (worker, summary) in self.workers.iter().zip(self.summaries()?) {
-            let loaded = self.configs.get(summary.settings);
-            let group = (self.groups() > 1).then_some(summary.group);
-            let mut next = Some(ListCursor::default());
-            while let Some(cursor) = next {
-                let chunk = send_query(worker, |response| Query::Connections(cursor, response))?;
-                let cluster = &loaded.config.cluster;
-                let own = chunk.connections.iter();
-                let own = own.map(|(shard, listed)| rows::row(*shard, listed, cluster));
-                let forwarded = chunk.forwarded.iter();
-                let forwarded =
-                    forwarded.map(|(shard, listed)| rows::forwarded_row(*shard, listed, cluster));
-                for row in own.chain(forwarded) {
-                    page.total += 1;
-                    if filter.matches(&row) {
-                        page.matched += 1;
-                        if page.rows.len() < limit {
-                            page.rows.push(ConnRow { group, ..row });
-                        }
-                    }
-                }
-                next = chunk.next;
-            }
-        }
-        Ok(page)
+    fn connections(&self, filter: &Filter, limit: usize) -> Result<ConnPage, RequestError> {
+        self.list_connections(filter, limit)
+    }
+
+    fn disconnect(
+        &self,
+        filter: &Filter,
+        request: &DisconnectRequest,
+        limit: usize,
+    ) -> Result<Disconnected, RequestError> {
+        self.disconnect_all_groups(filter, request, limit)
     }
 
     fn events(&self, after: u64, limit: usize) -> Vec<EventRecord> {
@@ -388,8 +374,13 @@ impl AdminSource for Sources {
         filter: &Filter,
         request: CaptureRequest,
     ) -> Result<CaptureStream, RequestError> {
+        let names = self.names()?;
+        let filter = names.resolve(filter)?;
+        let condition = filter.expression().map(|expression| names.condition(expression));
+        let condition = condition.transpose().map_err(RequestError::BadRequest)?;
+
         let config = &self.configs.current().config;
-        self.captures.start((filter, request), config, self.workers_of(0).to_vec(), self.clock)
+        self.captures.start((condition, request), config, &self.workers, self.clock)
     }
 }
 

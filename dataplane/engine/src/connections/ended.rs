@@ -176,6 +176,7 @@ pub(crate) fn close_reason(tcb: &Tcb, now: Instant, config: &Settings) -> EndRea
     let has_closed =
         tcb.has(TcbFlags::INPUT_ENDED) || tcb.has(TcbFlags::TLS) && tcb.has(TcbFlags::CLOSING);
     match end(tcb, now, config) {
+        _ if tcb.has(TcbFlags::DISCONNECTED) => EndReason::Disconnected,
         _ if tcb.has(TcbFlags::IDLE) => EndReason::Limit,
         Some(End::Reset) if has_closed && tcb.send.is_empty() => EndReason::Closed,
         Some(End::Reset | End::Refused) => EndReason::ClientReset,

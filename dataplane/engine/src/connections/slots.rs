@@ -150,7 +150,12 @@ impl Slots {
 
     /// Iterates over all connections in slot ID order.
     pub fn live(&self) -> impl Iterator<Item = (u32, &Tcb)> {
-        (0..).zip(&self.all).filter_map(|(id, slot)| Some((id, &slot.as_ref()?.tcb)))
+        self.live_from(0)
+    }
+
+    pub fn live_from(&self, first: u32) -> impl Iterator<Item = (u32, &Tcb)> {
+        let slots = self.all.get(first as usize..).unwrap_or_default();
+        (first..).zip(slots).filter_map(|(id, slot)| Some((id, &slot.as_ref()?.tcb)))
     }
 
     pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut Slot> {

@@ -278,14 +278,19 @@ impl ForwardContext<'_> {
         self.base.end_log.record(self.base.config, old.service, ended);
     }
 
-    /// Terminates the connections that a command `ends`. They remain in the table until the primary
-    /// has reset their endpoints, so that a takeover loses no RST.
+    /// [Aborts](Self::abort) the connections that a backend command `ends`.
     pub fn end_matching(&mut self, ends: impl Fn(&Forwarded, &[Pool]) -> bool) {
         for id in 0..self.table.all().len() as u32 {
             if self.table.get(id).is_some_and(|entry| ends(entry, self.pools)) {
-                self.table.account_mut(id).sum.reason = EndReason::BackendDisabled;
-                self.apply(id, ForwardChange::Closed);
+                self.abort(id, EndReason::BackendDisabled);
             }
         }
+    }
+
+    /// Terminates a connection. It remains in the table until the primary has reset its endpoints,
+    /// so that a takeover loses no RST.
+    pub fn abort(&mut self, id: u32, reason: EndReason) {
+        self.table.account_mut(id).sum.reason = reason;
+        self.apply(id, ForwardChange::Closed);
     }
 }

@@ -279,7 +279,9 @@ impl Account {
         let ForwardReport { bytes_in, bytes_out, acked, reason } = self.sum;
         [self.opened_us, bytes_in, bytes_out].iter().for_each(|&value| out.u64(value));
         [self.waited_ms, acked[0].0, acked[1].0].iter().for_each(|&value| out.u32(value));
-        out.u8(reason as u8);
+        // Release 0.7.0 rejects the reason, but resets a disabled backend's connections in the same way.
+        let is_disconnected = reason == EndReason::Disconnected;
+        out.u8(if is_disconnected { EndReason::BackendDisabled } else { reason } as u8);
     }
 
     pub fn restore(input: &mut Reader<'_>, now: Instant) -> Result<Account, SnapshotError> {

@@ -65,7 +65,10 @@ impl ForwardTable {
     /// Returns whether a command has terminated a connection.
     pub fn is_aborted(&self, id: u32) -> bool {
         self.get(id).is_some_and(|entry| entry.closed)
-            && self.account(id).sum.reason == EndReason::BackendDisabled
+            && matches!(
+                self.account(id).sum.reason,
+                EndReason::BackendDisabled | EndReason::Disconnected
+            )
     }
 
     pub fn memory_bytes(&self) -> usize {
@@ -309,6 +312,27 @@ impl ForwardTable {
         while input.remaining() > 0 {
             let id = input.u32(what)?;
             set_flag(self.get_mut(id).ok_or_else(|| input.invalid(what, id.into()))?);
+        }
+        Ok(())
+    }
+
+    /// Saves the IDs of the connections whose [`Account`] stores another reason in place of theirs.
+    pub fn save_disconnected(&self, out: &mut Writer<'_>) {
+        for (id, account) in (0..).zip(&self.accounts) {
+            if account.sum.reason == EndReason::Disconnected && self.get(id).is_some() {
+                out.u32(id);
+            }
+        }
+    }
+
+    pub fn restore_disconnected(&mut self, input: &mut Reader<'_>) -> Result<(), SnapshotError> {
+        let what = "disconnected forwarded connection";
+        while input.remaining() > 0 {
+            let id = input.u32(what)?;
+            if !self.is_aborted(id) {
+                return Err(input.invalid(what, id.into()));
+            }
+            self.account_mut(id).sum.reason = EndReason::Disconnected;
         }
         Ok(())
     }

@@ -38,7 +38,7 @@ use crate::service::relay::{EndReason, Mode, Side};
 use crate::settings::Settings;
 use crate::sticky::Holder;
 use crate::tcp::tcb::TcbFlags;
-use crate::tcp::{Shared, State};
+use crate::tcp::{Shared, State, context};
 use crate::time::Instant;
 use clients::RelayClients;
 use linger::lingers;
@@ -172,6 +172,23 @@ impl RelayContext<'_> {
             self.dispatch(id, Cause::End);
         }
         self.detach_plain(id);
+    }
+
+    /// Ends the backend legs of a client that has just been aborted, without counting that as their failure.
+    pub fn reset_backends(&mut self, client: u32) {
+        let mut context = context!(self);
+        let Some((tcb, relay)) = self.slots.leg(client) else { return };
+        if !tcb.has(TcbFlags::HANDSHAKING) {
+            context.charge_to(tcb);
+            tcb.recv.clear(&mut context.shared.buffers.blocks);
+        }
+
+        // The legs of a mirror are reset once both backends have the same data, or one would become stale.
+        let backend = relay.other().filter(|_| relay.mode != Mode::Standby);
+        self.detach(client);
+        if let Some(backend) = backend {
+            self.abort_leg(backend);
+        }
     }
 
     /// Runs the code of the relay's mode, and returns the mode that handles the leg from now on.

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use super::{Arrival, ReloadError, Shard};
+use super::{Arrival, OpenClient, ReloadError, Shard};
 use crate::addr::Addr;
 use crate::connections::connections;
 use crate::content::Content;
@@ -60,6 +60,8 @@ pub enum Input<'a> {
     /// Resets the connections of a retired service whose files the primary lacks. Idle connections move to the current
     /// service instead.
     EndDownloads(u16),
+    /// Resets both endpoints of these clients' connections, unless they have already ended.
+    Disconnect(&'a [OpenClient]),
     /// The events that the primary has observed on forwarded connections.
     ForwardChanges(&'a [(u32, ForwardChange)]),
     /// The traffic of forwarded connections since their previous reports.
@@ -153,6 +155,7 @@ impl Shard {
                 connections!(self).abort_downloads(service);
                 self.send_all(egress, self.config.max_packets_per_step);
             }
+            Input::Disconnect(clients) => self.disconnect(clients, egress),
             Input::ForwardChanges(changes) => self.forwarding().apply_changes(changes),
             Input::ForwardReports(reports) => self.forwarding().apply_reports(reports),
         }

@@ -65,6 +65,9 @@ const PORTS: u16 = 22;
 const UNRECORDED: u16 = 23;
 /// The section that holds what connecting legs have [offered](crate::tcp::offer) their backends.
 const OFFERS: u16 = 24;
+/// The sections that list the terminated and the forwarded connections that an operator has ended.
+const DISCONNECTED: u16 = 30;
+const DISCONNECTED_FORWARDED: u16 = 31;
 
 /// Marks a snapshot of release 0.7.0 or later. Given a lower value, 0.7.0 turns features off.
 const CURRENT_GENERATION: u8 = 3;
@@ -114,7 +117,12 @@ impl Shard {
             save_section(FRAME_LOSS, out, |out| out.u64(at.as_micros()));
         }
         save_section(GENERATION, out, |out| out.u8(CURRENT_GENERATION));
-        for (tag, flag) in [(IDLE, TcbFlags::IDLE), (FROM_PROXY, TcbFlags::FROM_PROXY)] {
+        save_section(DISCONNECTED_FORWARDED, out, |out| self.forwarding.save_disconnected(out));
+        for (tag, flag) in [
+            (IDLE, TcbFlags::IDLE),
+            (FROM_PROXY, TcbFlags::FROM_PROXY),
+            (DISCONNECTED, TcbFlags::DISCONNECTED),
+        ] {
             let flagged = self.slots.live().filter(|(_, tcb)| tcb.has(flag));
             save_section(tag, out, |out| flagged.for_each(|(id, _)| out.u32(id)));
         }
@@ -137,7 +145,12 @@ impl Shard {
                 SPENT_COOKIES => self.spent_cookies.restore(&mut Reader::new(body))?,
                 CACHES => self.slots.restore_caches(&mut Reader::new(body))?,
                 GENERATION => generation = Reader::new(body).u8("generation")?,
-                IDLE | FROM_PROXY => self.restore_flags(tag, &mut Reader::new(body))?,
+                IDLE | FROM_PROXY | DISCONNECTED => {
+                    self.restore_flags(tag, &mut Reader::new(body))?
+                }
+                DISCONNECTED_FORWARDED => {
+                    self.forwarding.restore_disconnected(&mut Reader::new(body))?
+                }
                 PAUSED => self.forwarding.restore_flagged(|entry| entry.is_paused = true, body)?,
                 UNPROVEN => {
                     self.forwarding.restore_flagged(|entry| entry.is_unproven = true, body)?
@@ -174,6 +187,7 @@ impl Shard {
             let is_relay = self.slots.relay(id).is_some();
             match self.slots.tcb_mut(id) {
                 Some(tcb) if tag == IDLE => tcb.set(TcbFlags::IDLE),
+                Some(tcb) if tag == DISCONNECTED => tcb.set(TcbFlags::DISCONNECTED),
                 Some(_) if is_relay => self.relays().assign_source(id, true),
                 _ => return Err(input.invalid("flagged connection", id.into())),
             }

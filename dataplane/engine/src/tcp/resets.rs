@@ -1,6 +1,6 @@
 //! Tracks connections that were reset with data in flight. A peer that missed some of the data replies to the RST with
 //! a challenge ACK and needs a second RST (RFC 5961 section 3.2). While SYN cookies are in use, the guard would drop
-//! that ACK unless the flow is listed here.
+//! that ACK unless the flow is listed here. Disconnected clients are listed too, in case their RST is lost.
 
 use crate::addr::Flow;
 

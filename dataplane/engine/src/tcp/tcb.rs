@@ -128,6 +128,8 @@ bitflags::bitflags! {
         /// The PROXY header that the leg has queued, if any, has version 2.
         const BINARY_HEADER = 1 << 47;
         const OFFER = 0xf << 44;
+        /// An operator has ended the connection. A snapshot stores this in a section.
+        const DISCONNECTED = 1 << 48;
         /// Either flag means that no further data will arrive.
         const INPUT_ENDED = Self::FIN_RECEIVED.bits() | Self::CLOSE_NOTIFIED.bits();
     }

@@ -212,7 +212,7 @@ pub(super) fn on_ack_sent(tcb: &mut Tcb, now: Instant, config: &Settings, withhe
 pub(crate) fn reset<E: Egress>(tcb: &mut Tcb, cx: &mut Context<'_>, egress: &mut E) {
     cx.shared.counters.resets_sent += 1;
     let seq = inherited::next_seq(tcb);
-    if seq != tcb.snd_una {
+    if seq != tcb.snd_una || tcb.has(TcbFlags::DISCONNECTED) {
         cx.shared.resets.record(tcb.flow);
     }
     segment(tcb, cx, egress, seq, Flags::RST | Flags::ACK, 0, 0);

@@ -10,7 +10,7 @@ use engine::settings::{
     AtLimit, PoolMode, PoolSettings, ProxyHeader, ServiceKind, ServiceSettings, SettingsBuilder,
 };
 use engine::shard::{Arrival, BackendChange, BackendUpdate, ForwardChange, Input, NO_SLOT, Shard};
-use engine::shard::{CommonState, Remembered};
+use engine::shard::{CommonState, EndReason, OpenClient, Remembered};
 use engine::time::Instant;
 use engine::wire::segment::{Segment, SegmentHeader};
 use engine::wire::tcp::{Flags, Options};
@@ -98,6 +98,14 @@ impl Harness {
         assert!(sent.len() <= 1);
         let parsed = parse(&sent.first()?.1);
         Some((parsed.flow, parsed.flags, parsed.options))
+    }
+
+    /// Returns the flags of the emitted packets.
+    fn disconnect(&mut self, client: OpenClient) -> Vec<Flags> {
+        let (now, mut sent) = (self.now(), Recorder::default());
+        self.shard.apply(now, Input::Disconnect(&[client]), &mut sent).unwrap();
+        self.shard.check().expect("the shard invariants must hold");
+        sent.packets.iter().map(|packet| parse(packet).flags).collect()
     }
 
     pub fn apply_change(&mut self, id: u32, change: ForwardChange) {
@@ -411,6 +419,32 @@ fn command_terminates_backend_connections() {
     // When a regular backend recovers, the connections to the backup backend are terminated.
     harness.command(0, BackendChange::Up);
     assert_eq!(harness.connections(), [0, 0, 0]);
+}
+
+#[test]
+fn disconnect_spares_a_later_connection_with_the_same_slot_and_flow() {
+    for mode in [PoolMode::Forward, PoolMode::Relay] {
+        let mut harness = Harness::new(config(1).with(|it| it.pools[0].mode = mode));
+        let flow = parse(&syn(0)).flow;
+        harness.syn(0);
+        let first = harness.shard.open_client(&flow).unwrap();
+
+        let sent = harness.disconnect(first);
+        assert_eq!(harness.shard.open_client(&flow), None);
+        if mode == PoolMode::Relay {
+            assert_eq!(sent, [Flags::RST | Flags::ACK]);
+        } else {
+            let restored = harness.restored().shard;
+            let connection = restored.forwarded().connection(0).unwrap();
+            assert!(connection.is_aborted());
+            assert_eq!(connection.reported().reason, EndReason::Disconnected);
+            harness.apply_change(0, ForwardChange::Ended);
+        }
+
+        harness.syn(0);
+        assert_eq!(harness.disconnect(first), []);
+        assert!(harness.shard.open_client(&flow).is_some());
+    }
 }
 
 #[test]

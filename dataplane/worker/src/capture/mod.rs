@@ -1,21 +1,25 @@
 //! Packet capture of a node's traffic.
 //!
-//! A worker has a [`Tap`] only while a capture is running. The tap copies the frames that match its [`Condition`] into
+//! A worker has a [`Tap`] only while a capture is running. The tap copies the frames that match its [`Selection`] into
 //! a preallocated byte ring, which a [`Reader`] drains on another thread. Frames that do not fit are counted as lost,
 //! so a worker never blocks.
 
 pub mod condition;
+mod frames;
+mod selection;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use engine::shard::Legs;
 use rtrb::{Consumer, Producer, RingBuffer};
 
 use crate::counters::Counter;
 use crate::networks::{self, Heading, LAN, Topology};
 use crate::nic::{BURST, Frame};
 
-use condition::{Condition, Selection};
+pub(crate) use frames::flow_of_sent_syn;
+pub use selection::Selection;
 
 /// Length of the header that precedes each frame in the ring: timestamp, length on the wire, captured length, direction,
 /// network and drop reason.
@@ -34,8 +38,8 @@ pub enum Direction {
 
 #[derive(Clone, Debug)]
 pub struct CaptureConfig {
-    /// The capture filter. `None` captures all frames.
-    pub condition: Option<Condition>,
+    /// The filter, which all workers share. `None` captures all frames.
+    pub selection: Option<Arc<Selection>>,
     pub snap_len: usize,
     /// Capacity of the ring for unread frames, in bytes.
     pub capacity: usize,
@@ -44,7 +48,7 @@ pub struct CaptureConfig {
 /// The producer side of a capture, owned by a worker.
 #[derive(Debug)]
 pub struct Tap {
-    selection: Selection,
+    selection: Option<Arc<Selection>>,
     /// Without a topology, all frames are attributed to the service LAN.
     pub topology: Option<Arc<Topology>>,
     snap_len: usize,
@@ -67,6 +71,7 @@ struct Entry(Vec<u8>);
 pub struct Reader {
     ring: Consumer<u8>,
     lost: Arc<AtomicU64>,
+    lost_before_restart: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -98,7 +103,7 @@ pub fn channel(config: &CaptureConfig) -> (Tap, Reader) {
     let entry = || Entry(Vec::with_capacity(HEADER_LEN + config.snap_len));
     let tap = Tap {
         topology: None,
-        selection: Selection::new(config.condition.clone()),
+        selection: config.selection.clone(),
         snap_len: config.snap_len,
         ring,
         lost: Arc::clone(&lost),
@@ -106,14 +111,14 @@ pub fn channel(config: &CaptureConfig) -> (Tap, Reader) {
         other: entry(),
         now_ns: 0,
     };
-    (tap, Reader { ring: read, lost })
+    (tap, Reader { ring: read, lost, lost_before_restart: 0 })
 }
 
 impl Tap {
     /// Returns a bitmask of the frames in a received burst that match the filter. Bit `i` stands for frame `i`.
     pub(crate) fn select<F: Frame>(&self, frames: &[F]) -> u32 {
         const { assert!(BURST <= u32::BITS as usize) };
-        let matches = |frame: &F| self.selection.selects(Direction::Received, frame.bytes());
+        let matches = |frame: &F| self.selects(Direction::Received, frame.bytes());
         let bit = |(index, frame): (usize, &F)| u32::from(matches(frame)) << index;
         frames.iter().enumerate().map(bit).fold(0, |all, bit| all | bit)
     }
@@ -133,7 +138,7 @@ impl Tap {
     /// Captures the matching frames of a burst that is passed to the NIC.
     pub(crate) fn sent<F: Frame>(&mut self, frames: &[F]) {
         for frame in frames {
-            if self.selection.selects(Direction::Sent, frame.bytes()) {
+            if self.selects(Direction::Sent, frame.bytes()) {
                 self.put(Direction::Sent, frame.bytes(), None);
             }
         }
@@ -141,18 +146,31 @@ impl Tap {
 
     /// Captures a frame that was dropped on the transmit path, or some time after it was received.
     pub(crate) fn dropped(&mut self, direction: Direction, frame: &[u8], reason: Counter) {
-        if self.selection.selects(direction, frame) {
+        if self.selects(direction, frame) {
             self.put(direction, frame, Some(reason));
         }
     }
 
     /// Captures a frame that was dropped because it does not belong to the network of its arrival.
     pub(crate) fn rejected(&mut self, network: usize, frame: &[u8], reason: Counter) {
-        if self.selection.selects(Direction::Received, frame) {
+        if self.selects(Direction::Received, frame) {
             self.received(frame);
             self.received.set_network(network);
             self.handled(Some(reason));
         }
+    }
+
+    /// See [`Selection::learn`].
+    pub(crate) fn learn(&self, legs: &Legs) {
+        if let Some(selection) = &self.selection {
+            selection.learn(legs);
+        }
+    }
+
+    fn selects(&self, direction: Direction, frame: &[u8]) -> bool {
+        self.selection.as_ref().is_none_or(|selection| {
+            frames::flow_of(direction, frame).is_some_and(|flow| selection.selects(&flow))
+        })
     }
 
     fn network_of(&self, direction: Direction, frame: &[u8]) -> usize {
@@ -202,7 +220,15 @@ impl Reader {
     /// Returns the number of frames lost so far because the ring was full.
     #[must_use]
     pub fn lost(&self) -> u64 {
-        self.lost.load(Ordering::Relaxed)
+        self.lost.load(Ordering::Relaxed) - self.lost_before_restart
+    }
+
+    /// Discards the frames that have been captured or lost so far.
+    pub fn restart(&mut self) {
+        if let Ok(all) = self.ring.read_chunk(self.ring.slots()) {
+            all.commit_all();
+        }
+        self.lost_before_restart += self.lost();
     }
 }
 
@@ -237,7 +263,7 @@ mod tests {
     use super::*;
 
     fn capture(capacity: usize) -> (Tap, Reader) {
-        channel(&CaptureConfig { condition: None, snap_len: 20, capacity })
+        channel(&CaptureConfig { selection: None, snap_len: 20, capacity })
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Handles queries about a worker's state, from the admin thread and from tests that drive the poll loop directly.
 
 mod backends;
+mod capture;
 mod clients;
 mod forwarded;
 mod scan;
@@ -119,6 +120,15 @@ impl<N: Nic> Group<N> {
                     }
                     let previous = std::mem::replace(&mut io.ports.lan.tap, tap);
                     let _gone = reply_to.try_send(previous);
+                }
+                Query::ShowToCapture(cursor, reply_to) => {
+                    let slots = &self.replica.stepper.shards.slots;
+                    let tap = io.ports.lan.tap.as_deref();
+                    let _gone = reply_to
+                        .try_send(tap.and_then(|tap| capture::show_chunk(slots, cursor, tap)));
+                }
+                Query::Disconnect(batch, reply_to) => {
+                    let _gone = reply_to.try_send(self.replica.disconnect(now_us, &batch, io));
                 }
                 Query::PeerAddresses(addresses, reply_to) => {
                     io.ports.set_peers(&addresses);
@@ -313,6 +323,10 @@ fn removed_backends(shard: &Shard) -> Vec<RemovedSummary> {
         .collect()
 }
 
+fn pool_name(shard: &Shard, (pool, _): (u16, u16)) -> Option<String> {
+    Some(shard.pools().settings().get(usize::from(pool))?.name.clone())
+}
+
 fn removed_name(shard: &Shard, indices: (u16, u16)) -> Option<String> {
     Some(shard.pools().removed_backend(indices)?.config.name.clone())
 }
@@ -341,7 +355,9 @@ fn listed_connection(shard: &Shard, client: ConnectionInfo, lag_us: u64) -> List
     let standby = shard.connections().standby_of(id);
     let standby_index = backend_index.map(|(pool, _)| pool).zip(standby);
     ListedConnection {
+        open: shard.open_client(&client.flow),
         client: adjust_for_lag(client),
+        pool: backend_index.and_then(|indices| pool_name(shard, indices)),
         original_client: shard.connections().client_behind(id),
         backend: shard.connections().backend_leg(id).map(adjust_for_lag),
         backend_index,
@@ -350,6 +366,7 @@ fn listed_connection(shard: &Shard, client: ConnectionInfo, lag_us: u64) -> List
         replay_cause: shard.connections().replay_cause(id),
         protection: shard.connections().protection(id),
         standby,
+        standby_leg: shard.connections().standby_leg(id).map(adjust_for_lag),
         removed_standby: standby_index.and_then(|indices| removed_name(shard, indices)),
         tls: shard.tls().details(id).cloned(),
     }

@@ -349,6 +349,11 @@ impl<N: Nic> Port<N> {
         self.has_backlog() && (self.local.layout.groups == 1 || self.holds_service_packet(group))
     }
 
+    /// Returns the frames that have not been offered to the NIC yet.
+    pub fn queued(&self) -> impl Iterator<Item = &N::Frame> {
+        self.burst.iter().skip(self.refused).chain(&self.queue)
+    }
+
     /// Records a dropped frame in the capture, if one is running.
     #[cold]
     pub fn note_dropped(&mut self, frame: &[u8], reason: Counter) {

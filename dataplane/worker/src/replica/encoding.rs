@@ -17,6 +17,7 @@
 //! | frame loss | empty |
 //! | expired or cleared sticky clients | per client: pool u16, address 16 bytes |
 //! | end of downloads | retired service u16 |
+//! | disconnect | per client: local and remote endpoint, time of its SYN u64 |
 //! | forwarding changes | per change: connection u32, [`ForwardChange`] u8 |
 //! | forwarding reports | per report: connection u32, bytes in and out u64, client and backend ACK u32, [`EndReason`] u8 |
 
@@ -25,7 +26,7 @@ use engine::addr::{Addr, Endpoint, Flow};
 use engine::seq::SeqNumber;
 use engine::shard::{
     Arrival, BackendChange, BackendUpdate, EndReason, ForwardChange, ForwardReport, Input, NO_SLOT,
-    NewSettings, PoolUpdate, Staleness,
+    NewSettings, OpenClient, PoolUpdate, Staleness,
 };
 use engine::time::Instant;
 use engine::tls::{HandshakeResult, Secret};
@@ -34,6 +35,7 @@ use replication::RecordKind;
 
 use crate::events::RefusedRecord;
 use crate::loaded_settings::KnownSettings;
+use crate::query::CLIENTS_PER_DISCONNECT;
 
 pub(crate) const MAX_SEGMENTS: usize = 64;
 /// Maximum number of changes or reports in one record.
@@ -44,6 +46,10 @@ pub(crate) const TIME_BYTES: usize = 8;
 pub(crate) const LENGTH_BYTES: usize = 2;
 const CHANGE_BYTES: usize = 5;
 const REPORT_BYTES: usize = 29;
+const OPEN_CLIENT_BYTES: usize = 44;
+/// The size of the buffer for a body that is not passed by reference.
+const COPIED_BYTES: usize = MAX_CHANGES * REPORT_BYTES;
+const _: () = assert!(CLIENTS_PER_DISCONNECT * OPEN_CLIENT_BYTES <= COPIED_BYTES);
 
 /// The segments of one step.
 pub(crate) type Arrivals<'a> = ArrayVec<Arrival<'a>, MAX_SEGMENTS>;
@@ -68,7 +74,7 @@ pub(crate) fn encode<R>(
             return append(RecordKind::Settings, &[&now, &number.to_le_bytes(), unchecked]);
         }
         _ => {
-            let mut body = ArrayVec::<u8, { MAX_CHANGES * REPORT_BYTES }>::new();
+            let mut body = ArrayVec::<u8, COPIED_BYTES>::new();
             let kind = write(input, |bytes| body.extend(bytes.iter().copied()));
             return append(kind, &[&now, &body]);
         }
@@ -171,6 +177,15 @@ fn write(input: Input<'_>, mut sink: impl FnMut(&[u8])) -> RecordKind {
             put(&[&service.to_le_bytes()]);
             RecordKind::EndDownloads
         }
+        Input::Disconnect(clients) => {
+            for OpenClient { flow, opened_at } in clients {
+                for endpoint in [flow.local, flow.remote] {
+                    put(&[&endpoint.addr.octets(), &endpoint.port.to_le_bytes()]);
+                }
+                put(&[&opened_at.as_micros().to_le_bytes()]);
+            }
+            RecordKind::Disconnect
+        }
         Input::ForwardChanges(changes) => {
             for (id, change) in changes {
                 put(&[&id.to_le_bytes(), &[*change as u8]]);
@@ -257,6 +272,7 @@ impl<'a> Body<'a> {
                 _ => return Err(RefusedRecord::Malformed),
             },
             RecordKind::EndDownloads => Input::EndDownloads(self.u16()?),
+            RecordKind::Disconnect => Input::Disconnect(&self.open_clients()?),
             RecordKind::Forwarded => Input::ForwardChanges(&self.list(CHANGE_BYTES, Self::change)?),
             RecordKind::ForwardReports => {
                 Input::ForwardReports(&self.list(REPORT_BYTES, Self::report)?)
@@ -274,6 +290,18 @@ impl<'a> Body<'a> {
         let mut clients = ArrayVec::new();
         while !self.0.is_empty() {
             let client = (self.u16()?, Addr::from_octets(self.bytes()?));
+            clients.try_push(client).map_err(|_| RefusedRecord::TooMany)?;
+        }
+        Ok(clients)
+    }
+
+    fn open_clients(
+        &mut self,
+    ) -> Result<ArrayVec<OpenClient, CLIENTS_PER_DISCONNECT>, RefusedRecord> {
+        let mut clients = ArrayVec::new();
+        while !self.0.is_empty() {
+            let flow = Flow { local: self.endpoint()?, remote: self.endpoint()? };
+            let client = OpenClient { flow, opened_at: self.time()? };
             clients.try_push(client).map_err(|_| RefusedRecord::TooMany)?;
         }
         Ok(clients)
@@ -398,7 +426,7 @@ mod tests {
         #[test]
         fn arbitrary_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..400)) {
             use RecordKind as Kind;
-            for kind in [Kind::Input, Kind::Icmp, Kind::Command, Kind::Forwarded, Kind::ForwardReports, Kind::Handshake] {
+            for kind in [Kind::Input, Kind::Icmp, Kind::Command, Kind::Forwarded, Kind::ForwardReports, Kind::Handshake, Kind::Disconnect] {
                 let _ = read(kind, &bytes);
             }
         }
@@ -421,6 +449,7 @@ mod tests {
                 (id, ForwardReport { bytes_in: bytes, bytes_out: !bytes, acked, reason })
             });
             assert_round_trip(Input::ForwardReports(&reports), 95);
+            assert_round_trip(Input::Disconnect(&[OpenClient { flow, opened_at: Instant::from_micros(bytes) }; 2]), 96);
             assert_round_trip(Input::EndDownloads(pool), 10);
             assert_round_trip(Input::ExpireClients(&[(pool, addr), (backend, addr)]), 44);
             assert_round_trip(Input::ClearClients(&[(pool, addr)]), 26);

@@ -1,11 +1,12 @@
 //! Tests what a packet capture contains, and that it does not slow down the node.
 
 use std::cell::RefCell;
+use std::sync::Arc;
 
 use engine::seq::SeqNumber;
 use engine::wire::tcp::Flags;
 use worker::capture::condition::{Condition, Side};
-use worker::capture::{self, CaptureConfig, Captured, Direction, Reader};
+use worker::capture::{self, CaptureConfig, Captured, Direction, Reader, Selection};
 use worker::{Counter, Query};
 
 use crate::client::Workload;
@@ -20,7 +21,8 @@ pub fn start_capture(
     condition: Option<Condition>,
     capacity: usize,
 ) -> Vec<Reader> {
-    let wanted = CaptureConfig { condition, snap_len: 2000, capacity };
+    let selection = condition.map(|condition| Arc::new(Selection::new(condition, 100)));
+    let wanted = CaptureConfig { selection, snap_len: 2000, capacity };
     let workers = world.nodes[0].workers.len();
     let (taps, readers) =
         (0..workers).map(|_| capture::channel(&wanted)).unzip::<_, _, Vec<_>, _>();
@@ -46,7 +48,7 @@ fn summarize(frames: Vec<Captured>) -> ([usize; 2], Vec<(Direction, Counter)>) {
 #[test]
 fn capture_shows_direction_and_drop_reason() {
     let mut world = World::new(50, 1);
-    let port = Condition::Ports(Side::Local, 7..=7);
+    let port = Condition::Endpoint(Side::Local, None, 7..=7);
     let mut readers = start_capture(&mut world, Some(port), RING_BYTES);
     let before = world.counters(0);
     world.start(0, Workload::Echo(100_000));
@@ -80,7 +82,7 @@ fn capture_shows_direction_and_drop_reason() {
 #[test]
 fn packet_to_unresponsive_neighbor_is_shown_as_dropped() {
     let mut world = World::with(51, 1, [1, 1], &relay_config("back", &[99], 9));
-    let backend = Condition::Ports(Side::Remote, 9..=9);
+    let backend = Condition::Endpoint(Side::Backend, None, 9..=9);
     let mut readers = start_capture(&mut world, Some(backend), RING_BYTES);
     world.start(0, Workload::Refused);
     world.run_for(1_500_000);

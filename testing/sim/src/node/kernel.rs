@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use engine::seq::SeqNumber;
-use engine::shard::{EndReason, Shard};
+use engine::shard::Shard;
 use engine::wire::ethernet::Mac;
 use worker::flow_cache::FlowCache;
 
@@ -70,12 +70,10 @@ impl Kernel {
         let mut connections = 0;
         for shard in shards {
             for id in 0..shard.forwarded().entries().0 as u32 {
-                let Some(connection) = shard.forwarded().get(id) else { continue };
+                let Some(connection) = shard.forwarded().connection(id) else { continue };
                 let total = shard.forwarded().total(id);
                 // A terminated connection stays in its shard only to be reset.
-                let is_aborted =
-                    connection.is_closed() && total.reason == EndReason::BackendDisabled;
-                connections += usize::from(!is_aborted);
+                connections += usize::from(!connection.is_aborted());
 
                 // The last number may acknowledge a FIN, and zero means that it is unknown.
                 let uploaded = total.acked[1] - connection.first_byte() - 1;

@@ -291,6 +291,22 @@ impl Process {
         }
     }
 
+    /// Sends a query to the worker that has a group's shard, and returns the channel for the response.
+    pub fn query_owner<T>(
+        &self,
+        group: usize,
+        shard: u16,
+        query: impl FnOnce(Sender<T>) -> Query,
+    ) -> Receiver<T> {
+        let owns =
+            |worker: &Worker<_, _>| worker.groups()[group].shards().any(|own| own.index() == shard);
+        let (sender, receiver) = bounded(1);
+        if let Some(worker) = self.workers.iter().position(owns) {
+            self.queries[group * self.workers.len() + worker].send(query(sender));
+        }
+        receiver
+    }
+
     /// Records the weight that a backend of the first pool has in the first group, as the admin API does.
     pub fn record_weight(&self, backend: u16) {
         let command = self.shards_of(0).next().and_then(|shard| {

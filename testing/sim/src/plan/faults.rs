@@ -121,6 +121,8 @@ pub enum Fault {
     Vanish { host: usize },
     /// An operator changes a backend's weight, and also ends its connections if `ends` is set.
     BackendCommand { backend: usize, weight: u16, ends: bool },
+    /// An operator ends the connections of a client host.
+    Disconnect { host: usize },
     /// A backend fails.
     Backend { backend: usize, kind: OutageKind, for_ns: u64 },
 }
@@ -183,6 +185,7 @@ impl Fault {
             Fault::Mark { .. } => "ECN marks",
             Fault::TailLoss { .. } => "tail loss",
             Fault::Unplug { .. } => "client unplugged",
+            Fault::Disconnect { .. } => "client disconnected",
             Fault::Vanish { .. } => "client permanently lost",
             Fault::Backend { kind: OutageKind::Crash, .. } => "backend crash",
             Fault::Backend { kind: OutageKind::Refusal, .. } => "backend refuses connections",

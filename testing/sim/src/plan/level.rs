@@ -117,11 +117,13 @@ pub enum Level {
     Decisions,
     /// Worlds of several levels whose forwarded connections begin as relays, with faults in each of their phases.
     LateBinding,
+    /// Worlds of several levels in which an operator disconnects clients, often just before a fault.
+    Disconnects,
 }
 
 impl Level {
     /// The levels that a default run covers in addition to [`Level::Datapath`].
-    pub const EXTRA: [Level; 33] = [
+    pub const EXTRA: [Level; 34] = [
         Level::Mixed,
         Level::Groups,
         Level::Replay,
@@ -155,5 +157,6 @@ impl Level {
         Level::Splits,
         Level::Decisions,
         Level::LateBinding,
+        Level::Disconnects,
     ];
 }

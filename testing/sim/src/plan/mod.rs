@@ -10,6 +10,7 @@ mod clients;
 mod clusters;
 mod crowds;
 mod decisions;
+mod disconnects;
 mod divergence;
 mod early;
 mod fast_path;
@@ -426,6 +427,7 @@ impl Plan {
             Level::Splits => splits::plan(seed),
             Level::Decisions => decisions::plan(seed),
             Level::LateBinding => late_binding::plan(seed),
+            Level::Disconnects => disconnects::plan(seed),
             Level::Tap => tap::plan(seed),
             _ => Plan::generate(level, seed),
         };

@@ -309,7 +309,7 @@ impl World {
     /// Returns whether a rule, a limit, an outage or a backend failure excuses the loss of a client's connection.
     pub(super) fn is_excused_without_tls(&self, job: &Job) -> bool {
         match &job.plan().work {
-            _ if self.may_be_denied(job) => true,
+            _ if self.may_be_denied(job) || self.is_disconnected(job) => true,
             _ if self.outage.is_exempt && job.is_lost() => true,
             Work::Session(session) if self.plan.machines[0].standby().is_some() => {
                 self.excuse_mirrored(job, session).is_some()

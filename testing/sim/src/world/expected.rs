@@ -80,6 +80,7 @@ const EFFECTS: &[(&str, &[&str])] = &[
             "unbound_window",
         ],
     ),
+    ("disconnects", &["terminated", "forwarded", "confirmed", "held across a failover"]),
     ("status checks", &["failed", "passed, and the cluster survived"]),
     ("backends", &["found down"]),
     (

@@ -207,6 +207,7 @@ impl World {
                     self.impair_line(line, for_ns, |conditions| conditions.cut = true);
                 }
             }
+            Fault::Disconnect { host } => self.disconnect(host),
             Fault::Vanish { host } => self.vanished[host] = true,
             Fault::BackendCommand { backend, weight, ends } => {
                 self.backend_command(backend, weight, ends)

@@ -14,12 +14,14 @@
 //! - path probes report exactly the broken hosts (`probes.rs`);
 //! - a healthy node serves while faults last (`outage/`);
 //! - a primary that cannot confirm its role stops its writers, and yields to a successor (`expectations.rs`);
+//! - no takeover revives a connection once its disconnection has been confirmed (`disconnects.rs`);
 //! - every connection makes progress once all faults have ended (`progress.rs`);
 //! - at the end, no connection has left anything in NICs, gate, log, timers or buffers, and the replicas are equal
 //!   (`sweep.rs`). A backup with a diverging configuration must have been detected.
 
 mod backends;
 mod changes;
+mod disconnects;
 mod disk;
 mod events;
 mod excuse;
@@ -160,6 +162,7 @@ pub struct World {
     reported: Reported,
     steps: Steps,
     backends: Backends,
+    disconnects: disconnects::Disconnects,
     line_faults: LineFaults,
     formed_ns: Option<u64>,
     route_gap: RouteGap,
@@ -229,6 +232,7 @@ impl World {
             .with_direct(plan.is_direct())
             .with_forwarded(plan.machines[0].mtu, plan.forwarded_headers()),
             backends: Backends::new(seed, &plan.backends),
+            disconnects: Default::default(),
             line_faults: LineFaults::default(),
             formed_ns: None,
             route_gap: RouteGap::default(),

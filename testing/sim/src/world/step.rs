@@ -80,6 +80,7 @@ impl World {
             }
         }
         self.poll_backends()?;
+        self.poll_disconnects()?;
         let runs = self.nodes.iter().filter_map(|node| node.process.as_ref());
         let next = runs
             .map(Process::next_ns)

@@ -82,3 +82,9 @@ fn roles_are_unchanged_when_a_backup_loses_its_lan() {
     }
     assert!(lost >= 8, "{lost}");
 }
+
+#[test]
+fn disconnected_clients_stay_ended_and_others_are_unharmed() {
+    let worlds = (0..12).map(|seed| run(seed, Plan::at(Level::Disconnects, seed)));
+    assert!(worlds.map(|coverage| coverage.get("disconnects", "confirmed")).sum::<u64>() > 0);
+}

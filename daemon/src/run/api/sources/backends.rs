@@ -54,7 +54,7 @@ impl Sources {
     }
 
     /// Explains why no group has executed a command.
-    fn explain_missing_primary(&self) -> Result<String, RequestError> {
+    pub(super) fn explain_missing_primary(&self) -> Result<String, RequestError> {
         let members = self.members()?;
         let own = members.iter().find(|member| member.state == NodeState::Primary);
         Ok(match own.and_then(|member| member.silence.as_ref()) {
@@ -119,10 +119,10 @@ impl Sources {
 
     /// Executes commands from other nodes until all members have been dropped.
     pub fn execute_peer_commands(&self, commands: &Receiver<PeerCommand>) {
-        let mut last_clear = None;
+        let mut last_long = None;
         for PeerCommand { group, id, text } in commands {
             let outcome = match serde_json::from_slice(&text) {
-                Ok(command) => self.clear_for_peer(command, &mut last_clear),
+                Ok(command) => self.execute_once(group, command, &mut last_long),
                 Err(_) => self.execute_for_peer(group, &text),
             };
             let done = outcome.unwrap_or_else(|error| {
@@ -261,7 +261,7 @@ impl Sources {
 
     /// Polls a group's workers until `is_done` holds for a state that the backups have confirmed. Like a packet, the
     /// reply must not promise what a takeover could undo. Returns false if this node is not the primary.
-    fn wait_until(
+    pub(super) fn wait_until(
         &self,
         group: usize,
         is_done: impl Fn(&[Summary]) -> bool,

@@ -2,36 +2,21 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, PoisonError},
+    sync::Arc,
     thread,
-    time::{Duration, Instant, SystemTime},
+    time::{Duration, Instant},
 };
 
 use admin::{RequestError, StickyCleared, StickyFilter, StickyPage, StickyRow, Unavailable};
 use engine::{addr::Addr, settings::PoolSettings};
-use serde::{Deserialize, Serialize};
 use tracing::info;
 use worker::{
     Query,
     query::{ListCursor, StickyChunk, StickyEntry, StickyRequest},
 };
 
-use super::backends::{RETRY_EVERY, RETRY_FOR};
+use super::long_commands::{Action, STUCK_PAUSE, STUCK_TIMEOUT};
 use super::{Sources, send_query};
-
-/// How long a cursor may stall, which it does while the log is full or its shard is being saved.
-const STUCK_TIMEOUT: Duration = Duration::from_secs(5);
-const STUCK_PAUSE: Duration = Duration::from_millis(2);
-/// How long a reachable primary may take to clear a large table. Shorter than the client's timeout.
-const PRIMARY_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// The command that a node sends to its primary.
-#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct ClearCommand {
-    clear_sticky: StickyFilter,
-    /// Distinguishes a new command from a repeated one.
-    issued_at: SystemTime,
-}
 
 impl Sources {
     pub(super) fn list_clients(
@@ -54,47 +39,18 @@ impl Sources {
     ) -> Result<StickyCleared, RequestError> {
         // The primary's response has no room for a count.
         let cleared = self.read_table(filter)?.map(|clients| clients.assigned());
-        let command = ClearCommand { clear_sticky: filter.clone(), issued_at: SystemTime::now() };
 
-        let started = Instant::now();
-        while !(self.clear_here(filter)? || self.clear_on_primary(&command)?) {
-            let timeout = if self.reaches_primary()? { PRIMARY_TIMEOUT } else { RETRY_FOR };
-            if started.elapsed() > timeout {
-                let message = "no primary has confirmed that the clients were cleared; run the \
-                               command on the primary shown by 'holdfast status'";
-                return Err(RequestError::Conflict(message.into()));
-            }
-            thread::sleep(RETRY_EVERY);
+        let action = Action::ClearSticky(filter.clone());
+        if self.execute_anywhere(0, action, || self.clear_here(filter))?.is_none() {
+            let message = "no primary has confirmed that the clients were cleared; run the \
+                           command on the primary shown by 'holdfast status'";
+            return Err(RequestError::Conflict(message.into()));
         }
         Ok(StickyCleared { cleared })
     }
 
-    /// Executes a peer's command, unless it is the `last` one. The peer repeats a command after a
-    /// second, and clearing a large table takes longer than that.
-    pub(super) fn clear_for_peer(
-        &self,
-        command: ClearCommand,
-        last: &mut Option<ClearCommand>,
-    ) -> anyhow::Result<bool> {
-        let is_done = last.as_ref() == Some(&command) || self.clear_here(&command.clear_sticky)?;
-        if is_done {
-            *last = Some(command);
-        }
-        Ok(is_done)
-    }
-
-    fn reaches_primary(&self) -> Result<bool, Unavailable> {
-        let peers = self.members()?.remove(0).peers;
-        Ok(peers.iter().any(|peer| peer.is_reachable() && peer.state.as_deref() == Some("primary")))
-    }
-
-    fn clear_on_primary(&self, command: &ClearCommand) -> Result<bool, Unavailable> {
-        let _one_at_a_time = self.command_lock.lock().unwrap_or_else(PoisonError::into_inner);
-        self.send_to_primary(0, command)
-    }
-
     /// Returns false if this node is not the primary.
-    fn clear_here(&self, filter: &StickyFilter) -> Result<bool, RequestError> {
+    pub(super) fn clear_here(&self, filter: &StickyFilter) -> Result<bool, RequestError> {
         let request = StickyRequest { clears: true, ..self.sticky_request(filter)? };
         let is_done = self.scan(request, drop)?;
         if is_done {

@@ -17,8 +17,7 @@ impl ConnectionsView<'_> {
     pub fn list(self, from: u32) -> impl Iterator<Item = ConnectionInfo> {
         self.shard
             .slots
-            .live()
-            .skip_while(move |(id, _)| *id < from)
+            .live_from(from)
             .map(|(id, tcb)| ConnectionInfo::new(id, tcb, &self.shard.config, self.shard.now))
     }
 
@@ -97,5 +96,11 @@ impl ConnectionsView<'_> {
     #[must_use]
     pub fn standby_of(self, client: ConnectionId) -> Option<u16> {
         self.shard.relays.tables().standbys.backend_of(client.0)
+    }
+
+    /// Returns a protected client's connection to its standby.
+    #[must_use]
+    pub fn standby_leg(self, client: ConnectionId) -> Option<ConnectionInfo> {
+        self.info(ConnectionId(self.shard.relays.tables().standbys.leg_of(client.0)?))
     }
 }

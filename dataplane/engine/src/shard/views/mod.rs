@@ -3,6 +3,7 @@
 mod connections;
 mod forwarded;
 mod forwarded_ref;
+mod legs;
 mod lookup;
 mod pools;
 mod tls;
@@ -10,6 +11,7 @@ mod tls;
 pub use connections::ConnectionsView;
 pub use forwarded::{ForwardedInfo, ForwardedView};
 pub use forwarded_ref::ForwardedRef;
+pub use legs::Legs;
 pub use lookup::{TablePosition, prefetch_connections};
 pub use pools::PoolsView;
 pub use tls::TlsView;

@@ -34,7 +34,12 @@ pub(super) fn chunk<N: Nic>(
         let idle_us = status.map(|status| status.idle_us);
         let removed_backend = super::removed_name(&slot.shard, info.backend_indices);
         let is_direct = slot.shard.forwarded().get(info.id).is_some_and(|entry| entry.is_direct());
-        (slot.index, ListedForwarded { info, is_direct, removed_backend, state, idle_us })
+        let open = slot.shard.open_client(&info.client).filter(|_| state != State::TimeWait);
+        let pool = super::pool_name(&slot.shard, info.backend_indices);
+        (
+            slot.index,
+            ListedForwarded { info, open, pool, is_direct, removed_backend, state, idle_us },
+        )
     }));
     let last = chunk.forwarded.last().filter(|_| chunk.forwarded.len() == CONNECTIONS_PER_CHUNK);
     let next = match last {

@@ -3,7 +3,7 @@
 //! Their packets stop at once. The shard keeps them as *aborted* until the tracker has reset their
 //! endpoints, which can take seconds, so a new primary finishes the work after a failover.
 
-use engine::shard::{Input, Shard};
+use engine::shard::{Input, OpenClient, Shard};
 
 use crate::io::Io;
 use crate::nic::Nic;
@@ -35,6 +35,27 @@ impl<N: Nic> Stepper<N> {
             if ends(&slot.shard, id) {
                 slot.tracker.abort(now.local_us, id);
             }
+        }
+        self.log_and_step(index, now, input, io)
+    }
+
+    /// Like [`log_and_end`](Self::log_and_end), for a few clients of any kind.
+    pub(in crate::replica) fn log_disconnect(
+        &mut self,
+        index: usize,
+        now: Now,
+        clients: &[OpenClient],
+        io: &mut Io<N>,
+    ) -> bool {
+        let input = Input::Disconnect(clients);
+        if !self.has_capacity(index, body_len(input), true, io) {
+            return false;
+        }
+
+        let slot = &mut self.shards.slots[index];
+        for id in clients.iter().filter_map(|client| slot.shard.forwarded_id(client)) {
+            slot.tracker.resets_after = Some(self.log.lsn);
+            slot.tracker.abort(now.local_us, id);
         }
         self.log_and_step(index, now, input, io)
     }

@@ -10,7 +10,7 @@
 use arrayvec::ArrayVec;
 use contract::PeerIndex;
 use engine::seq::SeqNumber;
-use engine::shard::{ForwardedRef, Input, Origin, Shard};
+use engine::shard::{ForwardedRef, Input, OpenClient, Origin, Shard};
 
 use crate::flow_cache::{Partition, Progress, Record};
 use crate::io::Io;
@@ -107,6 +107,10 @@ impl<F> Slot<F> {
         let update = |id| _ = mirror.update(id, &self.shard);
         match input {
             Input::ForwardChanges(changes) => changes.iter().map(|(id, _)| *id).for_each(update),
+            Input::Disconnect(clients) => {
+                let find = |client: &OpenClient| self.shard.forwarded().find_flow(&client.flow);
+                clients.iter().filter_map(find).map(|origin| origin.id).for_each(update)
+            }
             Input::Command(command) if command.ends => all.for_each(update),
             Input::PoolUpdate(pool) if pool.writer.is_some() => all.for_each(update),
             _ => {}

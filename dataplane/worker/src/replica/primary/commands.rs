@@ -1,4 +1,4 @@
-//! Backend commands from operators and health checks. They are logged, so their effects survive a takeover.
+//! Commands from operators and health checks. They are logged, so their effects survive a takeover.
 
 use std::ops::Range;
 
@@ -8,7 +8,7 @@ use super::decisions::Decisions;
 use crate::checks::Findings;
 use crate::io::Io;
 use crate::nic::Nic;
-use crate::query::RemovedCommand;
+use crate::query::{DisconnectBatch, DisconnectOutcome, RemovedCommand};
 
 use super::backup_backends::reset_for;
 use crate::replica::Replica;
@@ -60,6 +60,28 @@ impl<N: Nic> Replica<N> {
             }
         }
         all_queued
+    }
+
+    /// Handles a [`Query::Disconnect`](crate::Query::Disconnect).
+    pub fn disconnect(
+        &mut self,
+        now_us: u64,
+        batch: &DisconnectBatch,
+        io: &mut Io<N>,
+    ) -> DisconnectOutcome {
+        let is_active = self.stepper.ownership.serves() && self.directive.quiesce == 0;
+        let Some(index) = self.stepper.shards.index_of(batch.shard).filter(|_| is_active) else {
+            return DisconnectOutcome::Inactive;
+        };
+        // The step may give a queued client a backend, which needs the current settings and decisions.
+        if self.reload.is_due || self.decisions.is_due() {
+            return DisconnectOutcome::Blocked;
+        }
+
+        let now = self.stepper.now(now_us);
+        let is_logged = self.stepper.log_disconnect(index, now, &batch.clients, io);
+        self.stepper.end_batch(io);
+        if is_logged { DisconnectOutcome::Logged } else { DisconnectOutcome::Blocked }
     }
 
     /// Converts health check results into commands for `shards` while this node is active. `report` is called for each change in

@@ -237,6 +237,7 @@ fn every_service_and_pool_key_is_varied_or_exempt() {
         Level::Splits,
         Level::Decisions,
         Level::LateBinding,
+        Level::Disconnects,
     ];
     for level in Level::EXTRA.into_iter().filter(|level| !skipped.contains(level)) {
         let seeds = if matches!(level, Level::Sticky | Level::Transparent) { 3 } else { 300 };

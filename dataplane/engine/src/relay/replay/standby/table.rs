@@ -87,6 +87,11 @@ impl Standbys {
         Some(self.mirror(client).filter(|mirror| !mirror.promoted)?.leg(Role::Standby).backend)
     }
 
+    /// Returns the slot of a protected client's connection to its standby.
+    pub fn leg_of(&self, client: u32) -> Option<u32> {
+        self.mirror(client).filter(|mirror| !mirror.promoted)?.leg(Role::Standby).id
+    }
+
     pub fn has_mirror(&self, id: u32) -> bool {
         self.mirror(id).is_some()
     }

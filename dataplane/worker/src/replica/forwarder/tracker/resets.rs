@@ -111,7 +111,8 @@ impl Tracker {
         track.abort(now_us);
 
         self.changes.remove(id, ForwardChange::is_retry);
-        self.unreset = 0..self.tracks.len();
+        let first = if self.owes_resets() { self.unreset.start } else { usize::MAX };
+        self.unreset = first.min(id as usize)..self.tracks.len();
     }
 
     /// Ends a connection that has timed out, and returns the segments that reset its endpoints.
