@@ -57,8 +57,9 @@ start_over_kernel() {
     LAB_EXTRA=$(print_services "$BACKEND_ADDRESS")$'\n'${LAB_EXTRA:-}
     export LAB_EXTRA
     lab start
+    # A run that begins right after a node has rejoined can start with long stalls.
     # shellcheck disable=SC2016
-    generator_options+=(--kernel --kill 'lab kill $(lab primary)' --restart 'lab start')
+    generator_options+=(--kernel --kill 'lab kill $(lab primary)' --restart 'lab start && sleep 3')
 }
 
 # The generator is also the backend, because a memif has only two ends. For the same reason, it cannot reach node b.
