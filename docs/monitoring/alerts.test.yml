@@ -387,3 +387,48 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: shop, instance: left, network: back, port: lan}
             exp_annotations: {summary: Node left cannot reach any host on network back.}
+
+  - name: clients reveal a backend that passes its checks
+    interval: 15s
+    input_series:
+      - {series: 'holdfast_backend_up{job="shop",instance="a",pool="db",backend="pg1"}', values: '1x20'}
+      - {series: 'holdfast_backend_failing{job="shop",instance="a",pool="db",backend="pg1"}', values: '1x20'}
+      - {series: 'holdfast_backend_up{job="shop",instance="a",pool="db",backend="pg2"}', values: '0x20'}
+      - {series: 'holdfast_backend_failing{job="shop",instance="a",pool="db",backend="pg2"}', values: '1x20'}
+      - {series: 'holdfast_pool_no_backend_total{job="shop",instance="a",pool="db"}', values: '0 0 1x18'}
+      - {series: 'holdfast_pool_no_port_total{job="shop",instance="a",pool="db"}', values: '0x20'}
+      - {series: 'holdfast_pool_queue_timeouts_total{job="shop",instance="a",pool="db"}', values: '0x20'}
+      - {series: 'holdfast_backend_failed_total{job="shop",instance="a",pool="db",backend="pg1"}', values: '0+15x20'}
+      - {series: 'holdfast_backend_ends_total{job="shop",instance="a",pool="db",backend="pg1",reason="server_reset"}', values: '0+30x20'}
+      - {series: 'holdfast_backend_connect_seconds_bucket{job="shop",instance="a",pool="db",backend="pg1",le="1"}', values: '0+0x20'}
+      - {series: 'holdfast_backend_connect_seconds_bucket{job="shop",instance="a",pool="db",backend="pg1",le="+Inf"}', values: '0+15x20'}
+      - {series: 'holdfast_backend_rtt_seconds_sum{job="shop",instance="a",pool="db",backend="pg1"}', values: '0+15x20'}
+      - {series: 'holdfast_backend_rtt_seconds_count{job="shop",instance="a",pool="db",backend="pg1"}', values: '0+60x20'}
+      - {series: 'holdfast_backend_retransmissions_total{job="shop",instance="a",pool="db",backend="pg1"}', values: '0+45x20'}
+    alert_rule_test:
+      - alertname: HoldfastBackendFailing
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: shop, instance: a, pool: db, backend: pg1}
+            exp_annotations: {summary: 'Backend db/pg1 fails real clients, although it is not down.'}
+      - alertname: HoldfastPoolRefusals
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: shop, pool: db}
+            exp_annotations: {summary: 'Pool db has refused clients, because no backend could take them.'}
+    promql_expr_test:
+      - expr: sum by (job, pool, backend) (rate(holdfast_backend_failed_total[1m]))
+        eval_time: 2m
+        exp_samples: [{labels: '{job="shop",pool="db",backend="pg1"}', value: 1}]
+      - expr: sum by (job, pool, backend, reason) (rate(holdfast_backend_ends_total[1m]))
+        eval_time: 2m
+        exp_samples: [{labels: '{job="shop",pool="db",backend="pg1",reason="server_reset"}', value: 2}]
+      - expr: histogram_quantile(0.99, sum by (job, pool, backend, le) (rate(holdfast_backend_connect_seconds_bucket[1m])))
+        eval_time: 2m
+        exp_samples: [{labels: '{job="shop",pool="db",backend="pg1"}', value: 1}]
+      - expr: sum by (job, pool, backend) (rate(holdfast_backend_rtt_seconds_sum[1m])) / sum by (job, pool, backend) (rate(holdfast_backend_rtt_seconds_count[1m]))
+        eval_time: 2m
+        exp_samples: [{labels: '{job="shop",pool="db",backend="pg1"}', value: 0.25}]
+      - expr: sum by (job, pool, backend) (rate(holdfast_backend_retransmissions_total[1m]))
+        eval_time: 2m
+        exp_samples: [{labels: '{job="shop",pool="db",backend="pg1"}', value: 3}]

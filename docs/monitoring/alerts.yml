@@ -112,6 +112,23 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Pool {{ $labels.pool }} has no healthy backend on primary {{ $labels.instance }}."
+      - alert: HoldfastPoolRefusals
+        expr: |
+          sum by (job, pool) (
+            increase(holdfast_pool_no_backend_total[5m])
+            + increase(holdfast_pool_no_port_total[5m])
+            + increase(holdfast_pool_queue_timeouts_total[5m])
+          ) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Pool {{ $labels.pool }} has refused clients, because no backend could take them."
+      - alert: HoldfastBackendFailing
+        expr: holdfast_backend_failing == 1 unless holdfast_backend_up == 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Backend {{ $labels.pool }}/{{ $labels.backend }} fails real clients, although it is not down."
       - alert: HoldfastBackendDown
         expr: holdfast_backend_up == 0
         for: 1m

@@ -72,8 +72,8 @@ pub struct ServiceSection {
     /// Whether to `drop` or `reset` clients that are denied or exceed a limit. A client that has completed its
     /// handshake with a SYN cookie is reset if it exceeds a limit. Default: `drop`.
     pub at_limit: Option<String>,
-    /// Whether to [log connections](load-balancing.md#connection-log). `"with_bytes"` omits clients that close without
-    /// exchanging data. Default: false.
+    /// Whether to [log](load-balancing.md#connection-log) normal connections too. `"with_bytes"` omits clients that close
+    /// without exchanging data, and `"start_and_end"` adds a line when a backend accepts a client. Default: false.
     #[serde(default)]
     pub log_connections: LogConnections,
     /// Addresses and networks that may connect. Default: all.
@@ -157,6 +157,7 @@ pub enum LogConnections {
     All,
     /// All connections except those that the client closes without exchanging data.
     WithBytes,
+    StartAndEnd,
 }
 
 impl<'de> Deserialize<'de> for LogConnections {
@@ -166,7 +167,7 @@ impl<'de> Deserialize<'de> for LogConnections {
             type Value = LogConnections;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("true, false or \"with_bytes\"")
+                f.write_str("true, false, \"with_bytes\" or \"start_and_end\"")
             }
 
             fn visit_bool<E>(self, all: bool) -> Result<LogConnections, E> {
@@ -176,6 +177,7 @@ impl<'de> Deserialize<'de> for LogConnections {
             fn visit_str<E: Error>(self, text: &str) -> Result<LogConnections, E> {
                 match text {
                     "with_bytes" => Ok(LogConnections::WithBytes),
+                    "start_and_end" => Ok(LogConnections::StartAndEnd),
                     other => Err(E::invalid_value(Unexpected::Str(other), &self)),
                 }
             }

@@ -36,6 +36,7 @@ pub fn clients(
         routes_only: !section.routes.is_empty() && section.pool.is_none(),
         log: section.log_connections != LogConnections::None,
         log_skips_empty: section.log_connections == LogConnections::WithBytes,
+        log_starts: section.log_connections == LogConnections::StartAndEnd,
     }
 }
 

@@ -20,7 +20,7 @@ use engine::{
 
 use super::checker::Checker;
 use super::pools::PoolIndex;
-use super::schema::{Ports, ServiceSection};
+use super::schema::{LogConnections, Ports, ServiceSection};
 use super::{Cidr, ContentRoot, Rule};
 use crate::cluster::limits;
 
@@ -229,6 +229,7 @@ fn reject_unused_keys(section: &ServiceSection, key: &str, check: &mut Checker) 
         ("pool", "relay", section.pool.is_some()),
         ("proxy_from", "relay", !section.proxy_from.is_empty()),
         ("route", "relay", !section.routes.is_empty()),
+        ("log_connections", "relay", section.log_connections == LogConnections::StartAndEnd),
     ];
     // An unknown kind is reported separately.
     let is_kind = ["echo", "discard", "stream", "http", "relay"].contains(&&*section.kind);

@@ -126,6 +126,9 @@ fn log_connections_accepts_only_known_values() {
     }
     for value in ["\"yes\"", "1"] {
         let message = logged(value).unwrap_err().to_string();
-        assert_contains(&message, &["service[0].log_connections", "true, false or \"with_bytes\""]);
+        assert_contains(
+            &message,
+            &["service[0].log_connections", "\"with_bytes\" or \"start_and_end\""],
+        );
     }
 }

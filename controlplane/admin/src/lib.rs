@@ -32,10 +32,10 @@ pub use server::{AdminSource, RequestError, Unavailable, router, serve};
 pub use socket::{AdminSocket, BindError};
 pub use sticky::{StickyCleared, StickyFilter, StickyPage, StickyRow};
 pub use types::{
-    BackendCommand, BackendHealth, BackendStatus, BondMemberStatus, Candidate, CertificateStatus,
-    ClientTrustStatus, ConnectionCounts, Counters, EtcdStatus, EventRecord, FastPathStatus,
-    GroupStatus, KeyChange, KeyNames, LinkStatus, MemoryStatus, NetworkStatus, OverloadStatus,
-    PoolStatus, PortStatus, RegisterStatus, ReloadMismatch, ReloadPreview, ReloadReport,
-    ServiceStatus, StandbyStatus, StateTransferStatus, Status, TlsStatus, UnansweredClient,
-    UnreachedGroup, VipStatus, VoterStatus, VotingStatus, WorkerStatus,
+    BackendCommand, BackendHealth, BackendStatus, BackendTraffic, BondMemberStatus, Candidate,
+    CertificateStatus, ClientTrustStatus, ConnectionCounts, Counters, EtcdStatus, EventRecord,
+    FastPathStatus, GroupStatus, KeyChange, KeyNames, LinkStatus, MemoryStatus, NetworkStatus,
+    OverloadStatus, PoolStatus, PortStatus, RegisterStatus, ReloadMismatch, ReloadPreview,
+    ReloadReport, ServiceStatus, StandbyStatus, StateTransferStatus, Status, TlsStatus,
+    UnansweredClient, UnreachedGroup, VipStatus, VoterStatus, VotingStatus, WorkerStatus,
 };

@@ -5,6 +5,8 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
+use crate::Bucket;
+
 use controlplane::Outcome;
 use controlplane::status::{MemberStatus, Versions};
 
@@ -306,6 +308,34 @@ pub struct BackendStatus {
     /// Present on the primary if the backend of a transparent pool seems to lack its return route.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unanswered: Option<UnansweredClient>,
+    /// Present on the primary if the backend fails real clients, whatever its health: the evidence, in words.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failing: Option<String>,
+    /// Present once the backend has had a client while this node was the primary.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub traffic: Option<BackendTraffic>,
+}
+
+/// What this node has measured on a backend's connections while it was the primary.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackendTraffic {
+    /// A histogram of the time from the SYN to the SYN-ACK. Empty buckets are omitted.
+    pub connect_us: Vec<Bucket>,
+    pub connect_sum_us: u64,
+    /// The number of round-trip times that were sampled on relayed connections.
+    pub rtt_samples: u64,
+    pub rtt_sum_us: u64,
+    /// Segments that relays have sent to the backend again.
+    pub retransmissions: u64,
+    /// The connections that have ended, by their reason in the connection log.
+    pub ends: Counters,
+}
+
+impl BackendTraffic {
+    #[must_use]
+    pub fn connects(&self) -> u64 {
+        self.connect_us.iter().map(|bucket| bucket.count).sum()
+    }
 }
 
 /// The latest connection from a client's address that timed out, although the backend is not down.
@@ -328,6 +358,9 @@ pub struct BackendHealth {
     pub reason: Option<String>,
     /// Time spent in the current state.
     pub for_us: Option<u64>,
+    /// How long the last check took to pass or fail.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub duration_us: Option<u64>,
 }
 
 /// An operator command that changes the weight of a backend or resets its connections.

@@ -129,7 +129,15 @@ fn worker_event(
     match event {
         Event::Directive(new) => log!(debug "directive":
             epoch = new.epoch.0, silent = new.silent, "worker role set to {}", role_name(new.role)),
-        Event::Stalled { for_us } => log!(debug "stalled": for_us, "poll loop stalled"),
+        Event::Stalled { for_us } => {
+            let text = format!(
+                "worker {worker} stalled for {} ms, which can delay clients; look for other load on its core, or a \
+                 paused machine",
+                for_us / 1000
+            );
+            log!(warn "stalled": for_us, "{text}");
+            history.push(group, Severity::Warning, "stalled", text);
+        }
         Event::LogApplied { epoch, records, took_us } => log!(info "log_applied":
             epoch = epoch.0, records, took_us, "remaining log records applied"),
         Event::Resumed { forwarded, lost, age_us } => log!(warn "resumed_outdated":

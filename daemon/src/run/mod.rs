@@ -5,6 +5,7 @@
 //! stored in etcd, the register. The main thread waits for signals.
 
 mod api;
+mod backend_stats;
 pub mod check_commands;
 mod claim;
 mod client_trust;

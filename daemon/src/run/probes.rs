@@ -22,7 +22,7 @@ use paths::PathTests;
 const PATH_INTERVAL: Duration = Duration::from_secs(1);
 /// A drain withdraws its route for a second. Within that time, it must learn that the peers have lost their sessions.
 const SESSION_INTERVAL: Duration = Duration::from_millis(400);
-const RETURN_ROUTE_INTERVAL: Duration = Duration::from_secs(2);
+const BACKEND_INTERVAL: Duration = Duration::from_secs(2);
 const PATHS: &str = "routing and firewall";
 
 #[derive(Default)]
@@ -39,7 +39,8 @@ impl Probes {
         let mut probes = Probes::default();
         let sources = Arc::clone(node);
         let mut warned_at = None;
-        probes.spawn("replies", "return routes", RETURN_ROUTE_INTERVAL, move || {
+        probes.spawn("backends", "failing backends", BACKEND_INTERVAL, move || {
+            sources.review_backends();
             sources.warn_of_return_routes(&mut warned_at);
             Ok(())
         })?;

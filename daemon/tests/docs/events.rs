@@ -11,6 +11,10 @@ use crate::source::{between, files, identifier, members};
 const DESCRIPTIONS: &str = "\
 address_conflict: Action: Remove the VIP from the logged host. On a direct backend, [set `arp_ignore`](client-address.md#direct-server-return) instead.
 backend_address: A backend's DNS name gained, changed or lost its address.
+backend_command: An operator drained, disabled or enabled a backend, or changed its weight.
+backend_failing: A backend [fails real clients](health-checks.md#failing-backends), whatever its checks show. Action: Check its service \
+    port, and that it accepts connections from the VIP.
+backend_recovered: A failing backend has served a client again, or has had none for five minutes.
 backend_down: Action: See `holdfast backends` for the cause. The backend must accept connections from the nodes' own \
     addresses.
 backend_unnamed: A backend's DNS name did not resolve to a usable address, so the previous address, if any, is kept. A name that no longer exists loses it after 30 s. \
@@ -27,6 +31,9 @@ claim_failed: The `node.claim` command failed, and will be retried. Action: Run 
     unable to reach the VIPs.
 client_certificate_refused: A client's certificate was refused. Each worker logs up to ten of these per second.
 connection_ended: A connection ended. See the [connection log](load-balancing.md#connection-log).
+connection_opened: A backend accepted a client of a service with `log_connections = \"start_and_end\"`.
+connection_refused: `allow`, `deny` or a limit turned a client away.
+connections_omitted: The connection log has reached its rate limit, and omitted this many lines.
 digest_mismatch: Action: See `diverged`.
 disconnected: An operator [ended connections](operations.md#disconnect-clients). The event has the filter and their number.
 fence_began: The fence command started. Action: See `fencing`.
@@ -53,6 +60,7 @@ register_lost: A majority of the voters lost their state, and cannot create a ne
     [remedy](operations.md#restore-or-rebuild-several-machines) in the message.
 register_voter_ended: This voter stopped voting because it could not save its state. Action: Repair the disk. The voter then resumes by itself.
 register_voter_resumed: This voter can save its state again.
+stalled: Action: Give the workers [dedicated cores](sizing.md#cores).
 voter_heard: Another Raft voter became reachable.
 voter_silent: A Raft voter has been unreachable for 10 s. Action: Restore it before another failure leaves the voters \
     without a majority.

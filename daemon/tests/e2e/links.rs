@@ -22,10 +22,7 @@ fn both_reachable(lab: &Lab, link: &str, expected: bool) -> bool {
 }
 
 fn count_log_lines(lab: &Lab, node: &str, pattern: &str) -> usize {
-    lab.log(node)
-        .lines()
-        .filter(|line| line.contains(pattern) && !line.contains("own_stall"))
-        .count()
+    lab.log(node).lines().filter(|line| line.contains(pattern) && !line.contains("stall")).count()
 }
 
 fn changes(lab: &Lab, node: &str) -> u64 {

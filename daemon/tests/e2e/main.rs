@@ -27,6 +27,7 @@ mod forwarding;
 mod groups;
 mod guard;
 mod host;
+mod incidents;
 mod ingress;
 mod init;
 mod input;

@@ -83,7 +83,7 @@ pub fn restart_without_warnings(lab: &Lab, order: &[&str], settings: &[(&str, &s
     wait_for("all nodes to be in sync", 60, || lab.nodes().all(|node| lab.node(node).in_sync));
     logs.extend(order.iter().map(|node| lab.log(node)));
     assert!(logs.contains(" INFO "), "unexpected log format: {logs}");
-    let is_accurate = |line: &str| line.contains("backend_stale");
+    let is_accurate = |line: &str| line.contains("backend_stale") || line.contains("\"stalled\"");
     let is_warning = |line: &&str| line.contains(" WARN ") || line.contains(" ERROR ");
     let warnings: Vec<_> =
         logs.lines().filter(is_warning).filter(|line| !is_accurate(line)).collect();

@@ -12,7 +12,9 @@
 //! formats), [`buffer`] (in-flight data), [`timer`] and [`table`].
 
 pub mod addr;
+pub mod backend_stats;
 pub mod buffer;
+mod connection_log;
 mod connections;
 pub mod content;
 pub mod counters;

@@ -14,15 +14,18 @@ use crate::checks::Fault;
 
 /// Capacity of the event channel.
 const CAPACITY: usize = 1024;
-/// Capacity of the channel for records of closed connections.
+/// Maximum capacity of the channel for the connection log.
 const ENDS_CAPACITY: usize = 16_384;
+/// Within this time after a stall, only one that is twice as long is reported.
+const STALL_INTERVAL_US: u64 = 5_000_000;
 
 /// An event reported by a worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Event {
     /// The worker applied a new directive.
     Directive(Directive),
-    /// The worker's poll loop stalled.
+    /// A worker did not run for 100 ms or half the detection timeout, which has delayed its clients. On a backup, it
+    /// delays the packets that wait for a confirmation.
     Stalled {
         /// Duration of the stall, in microseconds.
         for_us: u64,
@@ -250,7 +253,9 @@ pub(crate) struct Events {
     worker: u16,
     sender: Sender<Stamped>,
     lost: u64,
-    /// Records of closed connections use a separate channel, so that they cannot crowd out events.
+    /// The time and the duration of the last reported stall.
+    last_stall_us: (u64, u64),
+    /// The connection log has a separate channel, so that it cannot crowd out events.
     ends: Sender<ConnectionEnd>,
 }
 
@@ -259,20 +264,20 @@ pub(crate) fn channel() -> (Sender<Stamped>, Receiver<Stamped>) {
     bounded(CAPACITY)
 }
 
-/// Creates the channel for records of closed connections. It is minimal unless a service logs its connections.
+/// Creates the channel for the connection log. It holds no more entries than there can be connections.
 pub(crate) fn end_record_channel(
     config: &Settings,
 ) -> (Sender<ConnectionEnd>, Receiver<ConnectionEnd>) {
-    let logs = config.services.iter().any(|service| service.clients.log);
-    bounded(if logs { ENDS_CAPACITY } else { 1 })
+    let connections = config.max_connections as usize * usize::from(config.shards);
+    bounded(connections.clamp(CAPACITY, ENDS_CAPACITY))
 }
 
 impl Events {
     pub fn new(worker: u16, sender: Sender<Stamped>, ends: Sender<ConnectionEnd>) -> Events {
-        Events { worker, sender, lost: 0, ends }
+        Events { worker, sender, lost: 0, last_stall_us: (0, 0), ends }
     }
 
-    /// Queues the record of a closed connection for logging. Returns `false` if the channel is full.
+    /// Queues an entry for the connection log. Returns `false` if the channel is full.
     pub fn emit_end(&self, ended: ConnectionEnd) -> bool {
         self.ends.try_send(ended).is_ok()
     }
@@ -280,6 +285,15 @@ impl Events {
     /// Returns whether the connection log has fallen behind, so that it may soon lose records.
     pub fn has_many_ends(&self) -> bool {
         self.ends.len() > ENDS_CAPACITY / 8
+    }
+
+    #[cold]
+    pub fn emit_stall(&mut self, now_us: u64, for_us: u64) {
+        let (last_at_us, last_for_us) = self.last_stall_us;
+        if now_us >= last_at_us + STALL_INTERVAL_US || for_us >= 2 * last_for_us {
+            self.last_stall_us = (now_us, for_us);
+            self.emit(now_us, Event::Stalled { for_us });
+        }
     }
 
     /// Emits an event that concerns the whole node.

@@ -93,7 +93,7 @@ impl Overview {
 
         self.lines("ports", ports::lines(&status.ports));
         self.lines("networks", ports::networks(&status.networks));
-        self.lines("backends", status.pools.iter().flat_map(backends::return_routes));
+        self.lines("backends", status.pools.iter().flat_map(backends::warnings));
         // A missing carrier is already reported on the ports line.
         let carrier = status.ports.first().is_none_or(|lan| lan.carrier);
         if member.lan == LanState::Silent && carrier {

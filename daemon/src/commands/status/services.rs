@@ -47,7 +47,8 @@ fn refused(service: &ServiceStatus) -> String {
         .iter()
         .filter(|(_, count)| **count > 0)
         .filter_map(|(name, count)| {
-            let reason = name.strip_prefix("refused_")?.replace('_', " ");
+            let reason = name.strip_prefix("refused_").or((name == "denied").then_some("denied"));
+            let reason = reason?.replace('_', " ");
             Some(format!("{} {reason}", text::count(*count)))
         })
         .collect();

@@ -13,8 +13,17 @@ const CAPACITY: usize = 1000;
 
 /// Events that recur for as long as a fault lasts. They are evicted first, so that a long fault does not displace the
 /// history of role changes.
-const REPEATED: [&str; 5] =
-    ["no_backend", "no_return_route", "backend_up", "backend_down", "pool_down"];
+const REPEATED: [&str; 9] = [
+    "no_backend",
+    "no_return_route",
+    "limit_reached",
+    "backend_up",
+    "backend_down",
+    "backend_failing",
+    "backend_recovered",
+    "pool_down",
+    "stalled",
+];
 
 /// A bounded list of events, in which new events evict old ones.
 #[derive(Debug, Default)]

@@ -23,5 +23,6 @@ fn health(finding: &Finding) -> BackendHealth {
         state: state.into(),
         reason: fault.map(|fault| fault.to_string()),
         for_us: finding.is_up.map(|_| finding.for_us),
+        duration_us: finding.duration_us,
     }
 }

@@ -226,6 +226,9 @@ impl AdminSource for Sources {
         let vip = |vip| self.vip_status(vip, &loaded.config, &summaries);
         let worker = |first| self.worker_status(first, &summaries);
         let ports = self.nics.ports();
+        let mut pools = pools(&summaries, &loaded.config);
+        let is_serving = summaries.iter().any(|summary| summary.serving);
+        self.configs.backend_stats.add_to(&mut pools, is_serving);
 
         Ok(Status {
             version: env!("CARGO_PKG_VERSION").into(),
@@ -243,7 +246,7 @@ impl AdminSource for Sources {
             memory: memory(&summaries),
             overloads: overloads(&summaries, cluster),
             services: services(&summaries, cluster),
-            pools: pools(&summaries, &loaded.config),
+            pools,
             tls: tls::totals(&summaries, cluster)
                 .map(|totals| self.configs.certificates.status(totals)),
             link: link(&summaries, now_us),

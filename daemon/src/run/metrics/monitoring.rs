@@ -44,7 +44,8 @@ fn dashboard_and_alerts_use_only_existing_metrics() {
     let names: BTreeSet<&str> = words.filter(|word| word.starts_with("holdfast_")).collect();
     assert!(names.len() > 10, "{names:?}");
     for name in names {
-        let metric = format!("# TYPE {} ", name.trim_end_matches("_bucket"));
+        let family = ["_bucket", "_sum", "_count"].iter().find_map(|end| name.strip_suffix(end));
+        let metric = format!("# TYPE {} ", family.unwrap_or(name));
         assert!(text.contains(&metric), "metric {name} does not exist");
     }
 }

@@ -1,11 +1,12 @@
 //! Renders a node's status in the Prometheus text format 0.0.4, in base units and with totals since node startup.
 //! Replicated counters advance only while this node is primary; see `served`.
 
+mod pools;
+
 use std::{collections::BTreeMap, fmt::Write as _};
 
 use admin::{
-    Bucket, Counters, Distribution, GroupStatus, LatencyReport, PoolStatus, RegisterStatus,
-    StandbyStatus, Status, TlsStatus,
+    Bucket, Counters, Distribution, GroupStatus, LatencyReport, RegisterStatus, Status, TlsStatus,
 };
 use controlplane::fitness::Test;
 use controlplane::{NodeState, fields::FileState, status::PathStatus};
@@ -105,29 +106,41 @@ impl Metrics {
         }
     }
 
-    fn histogram(&mut self, name: &str, distribution: &Distribution) {
-        let help = describe("latency", name);
-        let (name, unit, bounds) = match name.strip_suffix("_ns") {
-            Some(name) => (format!("{name}_seconds"), 1e9, &NANOSECONDS[..]),
-            None => (name.to_owned(), 1.0, &SEGMENTS[..]),
+    /// Adds a histogram whose values, `bounds` and `sum` are in units of 1 / `per_unit`.
+    fn histogram(
+        &mut self,
+        (name, help, labels): (&str, &str, Labels<'_>),
+        (bounds, per_unit): (&[u64], f64),
+        buckets: &[Bucket],
+        sum: f64,
+    ) {
+        let up_to = |bound: u64| {
+            let below = buckets.iter().filter(|bucket| bucket.to <= bound);
+            below.map(|bucket| bucket.count).sum::<u64>() as f64
         };
-        let mut add = |suffix: &str, labels: Labels<'_>, value: f64| {
-            self.sample("histogram", (&name, suffix), help, labels, value);
+        let mut add = |suffix: &str, more: Labels<'_>, value: f64| {
+            self.sample("histogram", (name, suffix), help, &[labels, more].concat(), value);
         };
-        for &bound in bounds {
-            let below = distribution.buckets.iter().filter(|bucket| bucket.to <= bound);
-            let count: u64 = below.map(|bucket| bucket.count).sum();
-            let bound = format!("{}", bound as f64 / unit);
-            add("_bucket", &[("le", &bound)], count as f64);
+        for &bound in bounds.iter().filter(|bound| **bound < u64::MAX) {
+            add("_bucket", &[("le", &(bound as f64 / per_unit).to_string())], up_to(bound));
         }
-        add("_bucket", &[("le", "+Inf")], distribution.count as f64);
+        add("_bucket", &[("le", "+Inf")], up_to(u64::MAX));
+        add("_sum", &[], sum / per_unit);
+        add("_count", &[], up_to(u64::MAX));
+    }
+
+    fn latency(&mut self, name: &str, distribution: &Distribution) {
+        let help = describe("latency", name);
+        let (name, scale) = match name.strip_suffix("_ns") {
+            Some(name) => (format!("{name}_seconds"), (&NANOSECONDS[..], 1e9)),
+            None => (name.to_owned(), (&SEGMENTS[..], 1.0)),
+        };
         // Derive the sum from the buckets so that it is monotonic. A sum derived from the mean can decrease.
         let doubled = |bucket: &Bucket| {
             u128::from(bucket.count) * (u128::from(bucket.from) + u128::from(bucket.to))
         };
         let sum: u128 = distribution.buckets.iter().map(doubled).sum();
-        add("_sum", &[], sum as f64 / 2.0 / unit);
-        add("_count", &[], distribution.count as f64);
+        self.histogram((&name, help, &[]), scale, &distribution.buckets, sum as f64 / 2.0);
     }
 }
 
@@ -152,7 +165,7 @@ pub fn text(status: &Status, latency: &LatencyReport) -> String {
     register(status, &mut metrics);
     ports(status, &mut metrics);
     services(status, &mut metrics);
-    pools(status, &mut metrics);
+    pools::add(status, &mut metrics);
     status.tls.iter().for_each(|it| tls(it, status.member.holds_clients, &mut metrics));
     let link = &status.link;
     let help = "Packets held in the gate until the log is confirmed.";
@@ -163,7 +176,7 @@ pub fn text(status: &Status, latency: &LatencyReport) -> String {
         let labels = [("worker", &*index)];
         metrics.gauges_and_counters("worker", &labels, &worker.gauges, &worker.counters);
     }
-    latency.all.iter().for_each(|(name, distribution)| metrics.histogram(name, distribution));
+    latency.all.iter().for_each(|(name, distribution)| metrics.latency(name, distribution));
     let family = |(name, (kind, help, samples)): (&String, &(&str, String, String))| {
         format!("# HELP {name} {help}\n# TYPE {name} {kind}\n{samples}")
     };
@@ -261,7 +274,7 @@ fn group(group: &GroupStatus, metrics: &mut Metrics) {
         metrics.gauge("group_service_connections", help, &labels, service.connections as f64);
     }
     for pool in &group.pools {
-        for (backend, connections) in connections_by_name(pool) {
+        for (backend, connections) in pools::connections_by_name(pool) {
             let labels = [label, ("pool", &pool.name), ("backend", backend)];
             let help = "Number of the group's client connections, by backend.";
             metrics.gauge("group_backend_connections", help, &labels, connections as f64);
@@ -398,80 +411,6 @@ fn services(status: &Status, metrics: &mut Metrics) {
         let help = "Buffer memory used by the service's connections, in bytes.";
         metrics.gauge("service_buffer_bytes", help, &labels, service.buffer_bytes as f64);
         metrics.counters("service", &labels, &service.counters);
-    }
-}
-
-fn pools(status: &Status, metrics: &mut Metrics) {
-    for pool in &status.pools {
-        metrics.counters("pool", &[("pool", &pool.name)], &pool.counters);
-        let is_held = status.member.held_pools.contains(&pool.name);
-        let help = "Whether the pool serves no client, because this primary cannot know which backend has the current data.";
-        metrics.gauge("pool_held", help, &[("pool", &pool.name)], number(is_held));
-
-        if let Some(standby) = &pool.standby {
-            standby_protection(&pool.name, standby, metrics);
-        }
-
-        for (backend, connections) in
-            connections_by_name(pool).into_iter().filter(|_| status.knows_counts())
-        {
-            let labels = [("pool", &*pool.name), ("backend", backend)];
-            let help = "Number of client connections to the backend. Absent on a node that holds no state.";
-            metrics.gauge("backend_connections", help, &labels, connections as f64);
-        }
-
-        for backend in pool.backends.iter().filter(|backend| !backend.removed) {
-            let labels = [("pool", &*pool.name), ("backend", &backend.name)];
-            if let Some(health) = backend.health.as_ref().filter(|_| !backend.unused) {
-                let help =
-                    "Whether the backend passes this node's health checks. Absent if it is unused.";
-                metrics.gauge("backend_up", help, &labels, number(health.state == "up"));
-            }
-            if pool.standby.is_some() {
-                let help = "Whether the backend has missed writes and therefore gets no clients.";
-                metrics.gauge("backend_stale", help, &labels, number(backend.stale.is_some()));
-            }
-            let help = "Weight of the backend, which determines its share of new clients.";
-            metrics.gauge("backend_weight", help, &labels, backend.weight.into());
-
-            let totals = [
-                ("opened", "Connections opened to the backend.", backend.opened),
-                (
-                    "failed",
-                    "Connection attempts that the backend refused or that timed out.",
-                    backend.failed,
-                ),
-                ("received_bytes", "Bytes sent from clients to the backend.", backend.bytes_to),
-                ("sent_bytes", "Bytes sent from the backend to clients.", backend.bytes_from),
-            ];
-            for (name, help, value) in totals {
-                let name = format!("backend_{name}_total");
-                metrics.add("counter", &name, help, &labels, value as f64);
-            }
-        }
-    }
-}
-
-/// A removed backend may have the name of another one, but the labels of a series must be unique.
-fn connections_by_name(pool: &PoolStatus) -> BTreeMap<&str, u64> {
-    let mut sums = BTreeMap::new();
-    for backend in &pool.backends {
-        *sums.entry(&*backend.name).or_default() += backend.connections;
-    }
-    sums
-}
-
-fn standby_protection(pool: &str, standby: &StandbyStatus, metrics: &mut Metrics) {
-    let labels = [("pool", pool)];
-    let help = "Number of client connections that have a standby backend.";
-    metrics.gauge("pool_protected_connections", help, &labels, standby.protected as f64);
-    let help = "Number of client connections that have only one backend, in a pool with a standby.";
-    metrics.gauge("pool_unprotected_connections", help, &labels, standby.unprotected as f64);
-
-    let help = "Client connections that lost one of their two backends or started with only one.";
-    for (cause, count) in &standby.causes {
-        let labels = [("pool", pool), ("cause", cause)];
-        metrics.add("counter", "pool_unprotected_total", help, &labels, *count as f64);
     }
 }
 

@@ -27,7 +27,7 @@ use worker::{
 
 use super::{
     api::Sources,
-    check_commands, client_trust,
+    backend_stats, check_commands, client_trust,
     detours::{self, Detours},
     events::Names,
     history::{self, HistoryFile},
@@ -89,6 +89,7 @@ pub struct ConfigStore {
     /// The marks of all configurations, because the connections of an earlier one may still be open.
     marks: Mutex<Marks>,
     pub detours: Detours,
+    pub backend_stats: backend_stats::Registry,
     check_queue: Sender<CommandJob>,
     pub history: HistoryFile,
     /// The loaded configurations, newest last.
@@ -132,6 +133,7 @@ impl ConfigStore {
             certificates: Certificates::new(tls, SharedTrust::open(&started.node.name)),
             started,
             marks: Mutex::default(),
+            backend_stats: backend_stats::Registry::default(),
             check_queue,
             loaded: RwLock::new(vec![first]),
             issued: Mutex::default(),
@@ -480,7 +482,8 @@ impl ConfigStore {
 
     /// Returns the initial state of a configuration's health checks.
     pub fn findings(&self, config: &NodeConfig) -> Arc<Findings> {
-        let findings = Findings::new(&config.cluster.checks, &config.cluster.pools)
+        let stats = self.backend_stats.table_for(&config.cluster.pools);
+        let findings = Findings::continuing(&config.cluster.checks, &config.cluster.pools, stats)
             .with_marks(self.marks_for(&config.cluster))
             .with_commands(self.check_queue.clone())
             .with_sources(|backend| host_mode::check_sources(config, backend));

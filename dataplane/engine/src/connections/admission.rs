@@ -1,7 +1,8 @@
 //! The limits and access rules that a new client must pass.
 
 use super::{Connections, Refusal, Slots, Usage};
-use crate::addr::Addr;
+use crate::addr::{Addr, Flow};
+use crate::connection_log::Rejection;
 use crate::retired::Files;
 use crate::settings::{ServiceKind, Settings};
 use crate::tcp::Shared;
@@ -12,10 +13,10 @@ pub(crate) struct Rejected;
 impl Connections<'_> {
     /// Decides whether to accept a new client whose connection terminates in this shard.
     #[inline]
-    pub fn check_limits(&mut self, service: u16, client: Addr) -> Result<(), Rejected> {
+    pub fn check_limits(&mut self, service: u16, flow: &Flow) -> Result<(), Rejected> {
         let Connections { config, files, shared, slots, usage, .. } = self;
-        let refusal = refusal(config, files, shared, slots, usage, service, client);
-        self.admit_client(service, client, refusal)
+        let refusal = refusal(config, files, shared, slots, usage, service, flow.remote.addr);
+        self.admit_client(service, flow, refusal)
     }
 
     /// Decides whether to accept a new client, given the shard's own `refusal`. The guard is not sufficient, since
@@ -24,10 +25,12 @@ impl Connections<'_> {
     pub fn admit_client(
         &mut self,
         service: u16,
-        client: Addr,
+        flow: &Flow,
         refusal: Option<Refusal>,
     ) -> Result<(), Rejected> {
+        let client = flow.remote.addr;
         if !self.config.accepts(service.into(), client) {
+            self.end_log.refuse(flow, service, Rejection::Denied);
             return Err(Rejected);
         }
         let Some(refusal) = refusal.or_else(|| {
@@ -37,6 +40,7 @@ impl Connections<'_> {
             return Ok(());
         };
         self.usage.count_refusal(service, refusal);
+        self.end_log.refuse(flow, service, Rejection::Limit(refusal));
         Err(Rejected)
     }
 }

@@ -1,139 +1,13 @@
-//! Connection end reasons, and the log of ended connections.
+//! How a connection that terminates in the shard has ended.
 
-use arrayvec::ArrayString;
-
-use crate::addr::{Endpoint, Flow};
-use crate::relay::{Coverage, Protection, ReplayCause};
+use super::Connections;
+use crate::connection_log::{ConnectionEnd, Ending, PathQuality, Stage};
 use crate::service::relay::EndReason;
 use crate::settings::Settings;
 use crate::tcp::State;
 use crate::tcp::tcb::{Tcb, TcbFlags};
 use crate::tcp::timers::user_timeout_at;
 use crate::time::Instant;
-use crate::tls::{TlsFailure, Version};
-
-/// Maximum number of buffered entries. Further entries are dropped and counted.
-const CAPACITY: usize = 1024;
-/// Maximum length of the label of a removed backend. It is stored inline to avoid an allocation.
-const MAX_LABEL_BYTES: usize = 128;
-
-/// A connection log entry for a client connection that has ended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ConnectionEnd {
-    /// The local and remote endpoints. The remote endpoint is the client or a downstream proxy.
-    pub flow: Flow,
-    /// The original client from the PROXY header, if any.
-    pub behind: Option<Endpoint>,
-    pub service: u16,
-    /// For a relay, the indices of the pool and of the last backend tried.
-    pub backend: Option<(u16, u16)>,
-    pub(crate) removed_label: Option<ArrayString<MAX_LABEL_BYTES>>,
-    pub bytes_in: u64,
-    pub bytes_out: u64,
-    pub lasted_us: u64,
-    /// Time that the client waited for a backend, in milliseconds.
-    pub waited_ms: u32,
-    pub reason: EndReason,
-    /// Whether the [limit](EndReason::Limit) that ended the connection is its idle timeout.
-    pub is_idle: bool,
-    /// The connection's replay state, if its pool had replay enabled.
-    pub coverage: Option<Coverage>,
-    /// The reason why the connection lost replay coverage or diverged.
-    pub replay_cause: Option<ReplayCause>,
-    /// The connection's final standby state, if its pool had `standby` enabled.
-    pub protection: Option<Protection>,
-    /// The version of the connection's TLS session, if its handshake completed.
-    pub tls_version: Option<Version>,
-    pub tls_failure: Option<TlsFailure>,
-}
-
-impl ConnectionEnd {
-    /// Returns the name of the reason in the connection log.
-    #[must_use]
-    pub fn reason(&self) -> &'static str {
-        if self.is_idle { "idle_timeout" } else { self.reason.name() }
-    }
-
-    /// Returns `POOL/BACKEND`, truncated to 128 bytes, if a reload has removed the backend. The indices
-    /// in [`backend`](Self::backend) are then outside the configuration.
-    #[must_use]
-    pub fn removed_backend(&self) -> Option<&str> {
-        self.removed_label.as_deref()
-    }
-
-    pub(crate) fn label_removed(&mut self, pool: &str, backend: &str) {
-        let label = self.removed_label.insert(ArrayString::new());
-        for character in [pool, "/", backend].into_iter().flat_map(str::chars) {
-            if label.try_push(character).is_err() {
-                break;
-            }
-        }
-    }
-
-    pub(crate) fn new(flow: Flow, service: u16) -> ConnectionEnd {
-        ConnectionEnd {
-            flow,
-            service,
-            behind: None,
-            backend: None,
-            removed_label: None,
-            bytes_in: 0,
-            bytes_out: 0,
-            lasted_us: 0,
-            waited_ms: 0,
-            reason: EndReason::Unknown,
-            is_idle: false,
-            coverage: None,
-            replay_cause: None,
-            protection: None,
-            tls_version: None,
-            tls_failure: None,
-        }
-    }
-}
-
-/// A buffer of connection log entries that have not been collected yet.
-#[derive(Debug, Default)]
-pub(crate) struct EndLog {
-    entries: Vec<ConnectionEnd>,
-    dropped: u64,
-}
-
-impl EndLog {
-    #[inline]
-    pub fn is_empty(&self) -> bool {
-        self.entries.is_empty()
-    }
-
-    /// Passes each buffered entry to `report`, and returns the number of entries that were dropped.
-    #[inline]
-    pub fn drain(&mut self, report: impl FnMut(ConnectionEnd)) -> u64 {
-        self.entries.drain(..).for_each(report);
-        std::mem::take(&mut self.dropped)
-    }
-
-    /// Adds an entry if `service` has connection logging enabled.
-    pub fn record(&mut self, config: &Settings, service: u16, ended: ConnectionEnd) {
-        let service = config.services.get(usize::from(service));
-        let Some(clients) = service.map(|service| &service.clients).filter(|settings| settings.log)
-        else {
-            return;
-        };
-        // Failures are logged even if the connection carried no payload.
-        let by_client = matches!(
-            ended.reason,
-            EndReason::Closed | EndReason::ClientClosed | EndReason::ClientReset
-        );
-        if clients.log_skips_empty && by_client && ended.bytes_in == 0 && ended.bytes_out == 0 {
-            return;
-        }
-        if self.entries.len() >= CAPACITY {
-            self.dropped += 1;
-            return;
-        }
-        self.entries.push(ended);
-    }
-}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
@@ -146,6 +20,61 @@ pub enum End {
     TimedOut,
     /// We sent a RST, because the application aborted the connection or a configured limit was reached.
     Aborted,
+}
+
+impl Connections<'_> {
+    /// Logs the end of a built-in service's connection.
+    #[inline]
+    pub fn log_end(&mut self, id: u32) {
+        if let Some(record) = self.ending(id).and_then(|ending| self.describe_end(id, ending)) {
+            self.end_log.push(record);
+        }
+    }
+
+    /// Returns how a connection has ended, if it is a client that has completed its handshake.
+    #[inline]
+    pub fn ending(&self, id: u32) -> Option<Ending> {
+        let is_client = |tcb: &&Tcb| tcb.has(TcbFlags::COUNTED) && tcb.has(TcbFlags::ACCEPTED);
+        let tcb = self.slots.tcb(id).filter(is_client)?;
+        Some(Ending {
+            reason: close_reason(tcb, self.now, self.config),
+            has_payload: tcb.bytes_in > 0 || tcb.bytes_out > 0,
+            has_tls_failure: self.shared.tls.get(id).is_some_and(|tls| tls.failure.is_some()),
+            was_waiting: false,
+        })
+    }
+
+    /// Returns the entry for the end of a connection, or `None` if that is not logged.
+    #[inline]
+    pub fn describe_end(&self, id: u32, ending: Ending) -> Option<ConnectionEnd> {
+        let tcb = self.slots.tcb(id)?;
+        let clients = &self.config.services[usize::from(tcb.service)].clients;
+        if !ending.is_logged(clients) {
+            return None;
+        }
+        Some(ConnectionEnd {
+            reason: ending.reason,
+            is_idle: tcb.has(TcbFlags::IDLE) && ending.reason == EndReason::Limit,
+            is_requested: ending.is_requested(clients),
+            ..self.describe(id, Stage::Ended)?
+        })
+    }
+
+    /// Returns an entry with the facts of a client's own connection.
+    #[inline(never)]
+    pub fn describe(&self, id: u32, stage: Stage) -> Option<ConnectionEnd> {
+        let tcb = self.slots.tcb(id)?;
+        let session = self.shared.tls.get(id);
+        Some(ConnectionEnd {
+            bytes_in: tcb.bytes_in,
+            bytes_out: tcb.bytes_out,
+            lasted_us: self.end_log.pauses.real_us(tcb.opened_at, self.now),
+            client_path: Some(PathQuality::of(tcb)).filter(|path| path.rtt_us > 0),
+            tls_failure: session.and_then(|session| session.failure),
+            tls_version: session.and_then(|session| Some(session.details.as_ref()?.version)),
+            ..ConnectionEnd::new(stage, tcb.flow, self.files.current_version(tcb.service))
+        })
+    }
 }
 
 /// Returns how the connection ended, or `None` if it is still open.

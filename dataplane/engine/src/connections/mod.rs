@@ -10,10 +10,11 @@ mod slots;
 pub(crate) mod slow_readers;
 mod usage;
 
+pub(crate) use crate::connection_log::EndLog;
 pub(crate) use admission::{Rejected, refusal};
 pub(crate) use deferred::save_deferred;
-pub use ended::{ConnectionEnd, End};
-pub(crate) use ended::{EndLog, close_reason, end};
+pub use ended::End;
+pub(crate) use ended::{close_reason, end};
 pub(crate) use lists::List;
 pub(crate) use scheduler::Scheduler;
 pub(crate) use slots::{NONE, Slot, Slots};
@@ -23,7 +24,6 @@ pub(crate) use usage::{Usage, source_id};
 use crate::addr::Flow;
 use crate::group::Group;
 use crate::retired::Files;
-use crate::service::relay::{EndReason, Relay};
 use crate::service::{ByteStream, ServiceState};
 use crate::settings::Settings;
 use crate::snapshot::{Reader, SnapshotError};
@@ -173,32 +173,6 @@ impl Connections<'_> {
         self.usage.unlist_half_open(self.slots, id);
         self.usage.unlist_time_wait(self.slots, id);
         self.slots.remove(id);
-    }
-
-    /// Logs the end of a client connection if its service has connection logging enabled. `describe` adds the details
-    /// of a relay.
-    #[inline]
-    pub fn log_end(&mut self, id: u32, describe: impl FnOnce(&mut ConnectionEnd, &Relay)) {
-        let Some(tcb) = self.slots.tcb(id) else { return };
-        let clients = &self.config.services[usize::from(tcb.service)].clients;
-        if !clients.log || !tcb.has(TcbFlags::COUNTED) || !tcb.has(TcbFlags::ACCEPTED) {
-            return;
-        }
-        let session = self.shared.tls.get(id);
-        let mut end = ConnectionEnd {
-            bytes_in: tcb.bytes_in,
-            bytes_out: tcb.bytes_out,
-            lasted_us: self.now.since_us(tcb.opened_at),
-            reason: close_reason(tcb, self.now, self.config),
-            tls_failure: session.and_then(|session| session.failure),
-            tls_version: session.and_then(|session| Some(session.details.as_ref()?.version)),
-            ..ConnectionEnd::new(tcb.flow, self.files.current_version(tcb.service))
-        };
-        if let Some(relay) = self.slots.relay(id) {
-            describe(&mut end, relay);
-        }
-        end.is_idle = tcb.has(TcbFlags::IDLE) && end.reason == EndReason::Limit;
-        self.end_log.record(self.config, tcb.service, end);
     }
 
     /// Reads a connection from a snapshot into the next slot.

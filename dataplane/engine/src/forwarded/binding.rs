@@ -5,6 +5,7 @@
 
 use super::{ForwardContext, Forwarded};
 use crate::addr::Flow;
+use crate::connection_log::Setup;
 use crate::egress::Egress;
 use crate::pool::Attempt;
 use crate::seq::SeqNumber;
@@ -42,6 +43,7 @@ pub(crate) struct Handover {
     pub attempt: Attempt,
     pub header: ProxyHeader,
     pub opened_at: Instant,
+    pub setup: Setup,
     /// The ACK numbers, as the client's side has them.
     pub acked: [SeqNumber; 2],
     pub sent: SeqNumber,
@@ -87,6 +89,7 @@ impl ForwardContext<'_> {
         let account = self.table.account_mut(id);
         account.opened_us = handover.opened_at.as_micros();
         account.sum.acked = acked;
+        account.setup = handover.setup;
         self.table.newly_bound.push(NewlyBound { id, sent: handover.sent });
 
         // The client is counted before its relay is released, so that no other shard can exceed a limit.

@@ -1,7 +1,7 @@
 //! The logged events that establish and end a forwarded connection.
 
-use super::{Account, ForwardContext, ForwardReport, Forwarded, REMOVED};
-use crate::connections::ConnectionEnd;
+use super::{Account, ForwardContext, ForwardReport, Forwarded};
+use crate::connection_log::milliseconds;
 use crate::pool::Pool;
 use crate::service::relay::EndReason;
 use crate::settings::ProxyHeader;
@@ -31,6 +31,8 @@ pub enum ForwardChange {
     Proven = 8,
     /// The backend of a closed direct connection has accepted a new one in its place.
     Reopened = 9,
+    /// The backend's SYN-ACK has arrived after a millisecond or more, which the connection log shows.
+    AcceptedSlowly = 10,
 }
 
 impl ForwardChange {
@@ -60,6 +62,7 @@ impl ForwardChange {
             NextRound,
             Proven,
             Reopened,
+            AcceptedSlowly,
         ];
         all.get(usize::from(number)).copied()
     }
@@ -127,6 +130,13 @@ impl ForwardContext<'_> {
                     connection.is_unproven = false;
                 }
             }
+            ForwardChange::AcceptedSlowly => {
+                if self.table.get(id).is_some() {
+                    let Account { setup, opened_us, .. } = self.table.account_mut(id);
+                    let age_us = self.base.now.as_micros().saturating_sub(*opened_us);
+                    setup.set_connect_time(setup.attempt_us(age_us));
+                }
+            }
             ForwardChange::Reopened => self.reopen(id),
             ForwardChange::Closed => self.close(id, change),
             ForwardChange::Ended => self.remove(id, change),
@@ -163,11 +173,13 @@ impl ForwardContext<'_> {
 
         self.base.usage.establish_forwarded(service);
         let account = self.table.account_mut(id);
-        let waited_ms = self.base.now.as_micros().saturating_sub(account.opened_us) / 1000;
-        account.waited_ms = u32::try_from(waited_ms).unwrap_or(u32::MAX);
-        if let Some(pool) = self.pools.get_mut(usize::from(pool)) {
-            pool.taken(index);
+        account.waited_ms =
+            milliseconds(self.base.now.as_micros().saturating_sub(account.opened_us));
+        account.setup.complete();
+        if usize::from(pool) < self.pools.len() {
+            self.relays().record_success(pool.into(), index);
         }
+        self.log_start(id);
     }
 
     /// Reverses [`close`](Self::close) if the connection still qualifies.
@@ -199,7 +211,7 @@ impl ForwardContext<'_> {
         }
         // The failure that led to a pause has already been counted.
         if matches!(change, Refused | Unanswered | NextRound) && !old.is_paused {
-            pool.refused(old.index, self.base.now);
+            self.relays().record_failure(old.pool.into(), old.index);
         }
         self.relays().wake_first(old.pool.into());
     }
@@ -249,33 +261,6 @@ impl ForwardContext<'_> {
     fn logs_end_on_removal(&self, id: u32) -> bool {
         self.table.get(id).is_some_and(|entry| entry.closed && entry.direct)
             || self.table.is_aborted(id)
-    }
-
-    /// Logs the end of a connection, unless its client abandoned the handshake.
-    fn log_end(&mut self, id: u32, old: &Forwarded, change: ForwardChange) {
-        let Account { opened_us, waited_ms, sum, active_at } = self.table.account(id);
-        let ForwardReport { bytes_in, bytes_out, .. } = sum;
-        let reason = match change {
-            ForwardChange::Ended | ForwardChange::Closed if old.half_open => return,
-            ForwardChange::Ended | ForwardChange::Closed => sum.reason,
-            ForwardChange::PortInUse => EndReason::NoPort,
-            _ => EndReason::NoBackend,
-        };
-        let ended_at = if old.closed { active_at } else { self.base.now };
-        let lasted_us = ended_at.as_micros().saturating_sub(opened_us);
-        let ended = ConnectionEnd {
-            behind: self.table.client_behind(old),
-            backend: Some((old.pool, old.index)).filter(|_| old.index != REMOVED),
-            bytes_in,
-            bytes_out,
-            lasted_us,
-            waited_ms,
-            reason,
-            // No other limit ends a forwarded connection.
-            is_idle: reason == EndReason::Limit,
-            ..ConnectionEnd::new(old.client, self.base.files.current_version(old.service))
-        };
-        self.base.end_log.record(self.base.config, old.service, ended);
     }
 
     /// [Aborts](Self::abort) the connections that a backend command `ends`.

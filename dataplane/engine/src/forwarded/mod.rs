@@ -30,6 +30,7 @@ mod changes;
 mod context;
 mod opening;
 mod queued;
+mod reports;
 mod retry;
 mod syn;
 mod table;
@@ -44,6 +45,7 @@ pub(crate) use table::{ForwardTable, origin};
 
 use crate::addr::Flow;
 use crate::buffer::NONE;
+use crate::connection_log::Setup;
 use crate::group::PoolUpdate;
 use crate::pool::{Attempt, Pool, RetryRules};
 use crate::relay::BackendUpdate;
@@ -272,6 +274,8 @@ pub(crate) struct Account {
     pub sum: ForwardReport,
     /// The time when the connection last carried data or closed. No step depends on it, and snapshots omit it.
     pub active_at: Instant,
+    /// Snapshots store this in a section.
+    pub setup: Setup,
 }
 
 impl Account {
@@ -295,6 +299,6 @@ impl Account {
         let reason = EndReason::from_number(reason)
             .ok_or_else(|| input.invalid("forwarded connection end reason", reason.into()))?;
         let sum = ForwardReport { bytes_in, bytes_out, acked, reason };
-        Ok(Account { opened_us, waited_ms, sum, active_at: now })
+        Ok(Account { opened_us, waited_ms, sum, active_at: now, setup: Setup::default() })
     }
 }

@@ -7,6 +7,7 @@ use crate::egress::Egress;
 use crate::group::Priority;
 use crate::pool::{Attempt, Decision, RetryRules, Situation, Trigger};
 use crate::relay::Applicant;
+use crate::service::relay::EndReason;
 use crate::sticky::Holder;
 use crate::tcp::validate::is_initial_syn;
 use crate::wire::segment::Segment;
@@ -40,7 +41,7 @@ impl ForwardContext<'_> {
                 service,
                 client,
             );
-            self.base.admit_client(service, client, refusal).map_err(|_| NotForwarded::Limit)?;
+            self.base.admit_client(service, &syn.flow, refusal).map_err(|_| NotForwarded::Limit)?;
             let opened = self.insert(syn, service, pool);
             let connection = opened.inspect_err(|_| {
                 self.end_hold(self.table.next_id(), false);
@@ -94,10 +95,11 @@ impl ForwardContext<'_> {
             return Err(NotForwarded::Relayed);
         }
 
-        let (selected, attempt) = self.first_backend(pool_index, client.remote.addr)?;
+        let (selected, attempt) = self.first_backend(pool_index, &client, service)?;
         self.pools[pool_index].counts.opened += 1;
         let Some((index, backend)) = self.flow_to_backend(&client, pool_index, selected) else {
             self.pools[pool_index].counts.no_port += 1;
+            self.log_unserved(&client, service, EndReason::NoPort);
             return Err(NotForwarded::NoBackend);
         };
 
@@ -118,17 +120,23 @@ impl ForwardContext<'_> {
             binding: NONE,
         };
         let id = self.table.insert(connection, self.base.now).ok_or(NotForwarded::Limit)?;
+        self.table.account_mut(id).setup.begin_attempt(0, false);
         self.base.usage.add_connection(config, service, Some(client.remote.addr), true);
         self.record_backend(id, &connection);
         Ok(connection)
     }
 
-    fn first_backend(&mut self, pool: usize, addr: Addr) -> Result<(u16, Attempt), NotForwarded> {
+    fn first_backend(
+        &mut self,
+        pool: usize,
+        client: &Flow,
+        service: u16,
+    ) -> Result<(u16, Attempt), NotForwarded> {
         let settings = &self.base.config.pools[pool];
         let applicant = Applicant {
             connection: Holder::Forwarded(self.table.next_id()),
             pool,
-            addr,
+            addr: client.remote.addr,
             last_backend: None,
             priority: if settings.is_sticky() { Priority::Immediate } else { Priority::InTurn },
             is_stateful: false,
@@ -150,10 +158,12 @@ impl ForwardContext<'_> {
                 // This is counted like a relayed client of a pool without a queue.
                 counts.queued += 1;
                 counts.queue_timeouts += 1;
+                self.log_unserved(client, service, EndReason::QueueTimeout);
                 Err(NotForwarded::Limit)
             }
             Decision::Pause { .. } | Decision::Fail => {
                 counts.no_backend += 1;
+                self.log_unserved(client, service, EndReason::NoBackend);
                 Err(NotForwarded::NoBackend)
             }
         }

@@ -2,6 +2,7 @@
 
 use super::queued::QueuedClient;
 use super::{ForwardChange, ForwardContext, Forwarded};
+use crate::connection_log::milliseconds;
 use crate::group::Priority;
 use crate::hash::halves_of;
 use crate::pool::{
@@ -46,7 +47,7 @@ impl ForwardContext<'_> {
         // The failure may start a cooldown, which the decision must see.
         let pool = usize::from(old.pool);
         if !std::mem::replace(&mut old.is_paused, true) {
-            self.pools[pool].refused(old.index, self.base.now);
+            self.relays().record_failure(pool, old.index);
         }
         self.table.update(id, old);
 
@@ -136,6 +137,9 @@ impl ForwardContext<'_> {
         let connection = Forwarded { backend: flow, index, attempt, is_paused: false, ..*old };
         self.leave_backend(old, change);
         self.table.replace(id, connection);
+        let account = self.table.account_mut(id);
+        let age_us = self.base.now.as_micros().saturating_sub(account.opened_us);
+        account.setup.begin_attempt(milliseconds(age_us), true);
 
         self.pools[pool].counts.opened += 1;
         self.pools[pool].counts.retried += 1;

@@ -4,6 +4,7 @@ use super::queued::QueuedClients;
 use super::{Account, Binding, Forwarded, NewlyBound, Origin, REMOVED};
 use crate::addr::{Addr, Endpoint, Flow};
 use crate::buffer::Slab;
+use crate::connection_log::Setup;
 use crate::connections::{Refusal, Usage};
 use crate::hash::flow_hash;
 use crate::pool::Pool;
@@ -291,6 +292,18 @@ impl ForwardTable {
         if self.get(id).is_some() {
             self.account(id).save(out);
         }
+    }
+
+    pub fn save_setups(&self, out: &mut Writer<'_>) {
+        let all = (0..).zip(self.accounts.iter().map(|account| account.setup));
+        Setup::save_all(all.filter(|(id, _)| self.get(*id).is_some()), out);
+    }
+
+    pub fn restore_setups(&mut self, section: &[u8]) -> Result<(), SnapshotError> {
+        Setup::restore_all(section, |id, setup| {
+            self.get(id)?;
+            self.accounts.get_mut(id as usize).map(|account| account.setup = setup)
+        })
     }
 
     /// Saves the IDs of the connections that have a flag.

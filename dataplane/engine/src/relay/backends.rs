@@ -32,6 +32,8 @@ pub enum BackendChange {
     /// The backend's host name resolves to a new address, or to an unspecified one if it has none. The port is 0 unless an
     /// SRV record has provided it.
     Address(Endpoint),
+    /// Clients of any shards have failed to connect repeatedly, so the backend enters a cooldown.
+    Failing,
 }
 
 impl BackendUpdate {

@@ -169,6 +169,7 @@ impl RelayContext<'_> {
             return None;
         }
 
+        self.note_connected(leg);
         let client = self.slots.tcb(id)?;
         let backend = self.slots.tcb(leg)?;
         let handover = Handover {
@@ -180,6 +181,7 @@ impl RelayContext<'_> {
             attempt: self.slots.relay(id)?.attempt,
             header,
             opened_at: client.opened_at,
+            setup: *self.details.setup(id),
             acked: [client.snd_nxt, first_byte(client)],
             sent: client.rcv_nxt,
             binding: Binding {

@@ -16,6 +16,7 @@ mod plain;
 mod ports;
 mod reload;
 mod replay;
+mod reports;
 mod save;
 mod selection;
 mod sources;
@@ -34,7 +35,7 @@ use crate::forwarded::ForwardTable;
 use crate::group::Group;
 use crate::pool::Pool;
 use crate::retired::Files;
-use crate::service::relay::{EndReason, Mode, Side};
+use crate::service::relay::{Mode, Side};
 use crate::settings::Settings;
 use crate::sticky::Holder;
 use crate::tcp::tcb::TcbFlags;
@@ -43,17 +44,20 @@ use crate::time::Instant;
 use clients::RelayClients;
 use linger::lingers;
 use replay::{Replays, standby};
+use reports::DetailsTable;
 
 #[derive(Debug)]
 pub(crate) struct Relays {
     clients: RelayClients,
     replays: Replays,
+    details: DetailsTable,
 }
 
 /// The state of the relays, and what they borrow from their shard.
 pub(crate) struct RelayContext<'a> {
     clients: &'a mut RelayClients,
     replays: &'a mut Replays,
+    details: &'a mut DetailsTable,
     pools: &'a mut Vec<Pool>,
 
     // These determine which source ports are available.
@@ -74,12 +78,14 @@ pub(crate) struct RelayContext<'a> {
 
 impl Relays {
     pub fn new(config: &Settings) -> Relays {
-        Relays { clients: RelayClients::new(config), replays: Replays::default() }
+        let (replays, details) = Default::default();
+        Relays { clients: RelayClients::new(config), replays, details }
     }
 
-    /// Reserves memory if replay or a standby is in use.
+    /// Reserves the memory that the configured pools need.
     pub fn reserve(&mut self, config: &Settings) {
         self.replays.reserve(config);
+        self.details.reserve(config);
     }
 
     #[inline(always)]
@@ -92,10 +98,11 @@ impl Relays {
     ) -> RelayContext<'a> {
         let Connections { now, config, files, shared, slots, scheduler, usage, group, end_log } =
             connections;
-        let Relays { clients, replays } = self;
+        let Relays { clients, replays, details } = self;
         RelayContext {
             clients,
             replays,
+            details,
             pools,
             forwarded,
             index,
@@ -233,6 +240,7 @@ impl RelayContext<'_> {
             self.release_proxied(id);
             self.group.end_hold(self.shared, Holder::Relayed(id), true, self.now);
             self.clients.remove(id);
+            self.details.remove(id);
         }
         connections!(self).free(id);
         self.replays.remove(id, &mut self.shared.buffers.blocks);
@@ -244,20 +252,6 @@ impl RelayContext<'_> {
             self.scheduler.dequeue(id);
         }
         self.remove(id);
-    }
-
-    fn log_end(&mut self, id: u32) {
-        let (clients, replays) = (&*self.clients, &*self.replays);
-        connections!(self).log_end(id, |end, relay| {
-            end.behind = clients.behind(id, &end.flow);
-            end.backend = relay.pool().map(|pool| pool as u16).zip(relay.backend);
-            end.waited_ms = replays.waited_ms(id).unwrap_or(relay.waited_ms);
-            // A client that has given up in the queue is reset, although it was the one to close.
-            let has_left = relay.end_reason == EndReason::ClientClosed && relay.backend.is_none();
-            end.reason = if has_left { relay.end_reason } else { relay.end_reason.or(end.reason) };
-            (end.coverage, end.replay_cause) = (replays.coverage(id), replays.cause(id));
-            end.protection = replays.standbys.protection(id);
-        });
     }
 
     fn mode(&self, owner: u32) -> Mode {

@@ -5,6 +5,7 @@
 //! queue. `pool/attempt.rs` decides whether a client connects, waits or fails.
 //! A client that is failing over to another backend bypasses the queue if a backend has capacity.
 
+use crate::connection_log::milliseconds;
 use crate::group::Priority;
 use crate::pool::{Attempt, Choice, Decision, RetryRules, Situation, Trigger, is_removed};
 use crate::relay::clients::Routing;
@@ -42,7 +43,7 @@ fn first_attempt_at(client: &Tcb, relay: &Relay) -> Instant {
 
 /// Returns the time since a client's SYN, in milliseconds.
 pub(super) fn age_ms(client: &Tcb, now: Instant) -> u32 {
-    (now.since_us(client.opened_at) / 1000).try_into().unwrap_or(u32::MAX)
+    milliseconds(now.since_us(client.opened_at))
 }
 
 impl RelayContext<'_> {
@@ -172,6 +173,7 @@ impl RelayContext<'_> {
             relays.connect_leg(client, pool, backend)
         })?;
 
+        self.note_attempt(client, leg);
         if let Some((_, relay)) = self.slots.leg(client) {
             connecting.phase = Phase::Attached;
             connecting.mode = relay.mode;
@@ -374,6 +376,7 @@ impl RelayContext<'_> {
         }
         if let Some((tcb, relay)) = self.slots.leg(client) {
             (relay.phase, tcb.deadlines.service) = (Phase::Queued, until);
+            self.details.setup(client).join_queue(age_ms(tcb, self.now));
         }
         // A connection can be in only one list at a time.
         self.usage.unlist_half_open(self.slots, client);
@@ -390,6 +393,7 @@ impl RelayContext<'_> {
         let timed_out = std::mem::take(&mut relay.timer_fired);
         relay.phase = Phase::Attached;
         tcb.deadlines.service = NEVER;
+        self.details.setup(client).leave_queue(age_ms(tcb, self.now));
         let Some(pool) = relay.pool() else { return };
         self.pools[pool].counts.queue_timeouts += u64::from(timed_out);
         self.clients.leave_queue(self.slots, pool, client);

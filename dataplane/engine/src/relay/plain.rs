@@ -88,7 +88,11 @@ impl RelayContext<'_> {
             }
         }
         if let Some((pool, backend)) = self.slots.backend_of(id, id) {
-            self.pools[pool].taken(backend);
+            self.record_success(pool, backend);
+        }
+        if let Some(client) = self.note_connected(id) {
+            self.details.setup(client).complete();
+            self.log_start(client);
         }
     }
 
@@ -160,6 +164,9 @@ impl RelayContext<'_> {
         let backend_failed = relay.is_attached(Side::Backend) && opened && !fin_received;
         let end = self.slots.tcb(id).and_then(|tcb| end(tcb, now, self.config));
 
+        self.sample_path(id, false);
+        self.sample_path(other, false);
+
         // A backend leg that is still connecting is useless if its client sent no data.
         let worth_draining = self.slots.has(other, TcbFlags::ACCEPTED)
             || self.slots.tcb(id).is_some_and(|tcb| !tcb.recv.is_empty());
@@ -179,7 +186,7 @@ impl RelayContext<'_> {
         }
         if let Some((pool, backend)) = self.slots.backend_of(id, id) {
             if refused {
-                self.pools[pool].refused(backend, self.now);
+                self.record_failure(pool, backend);
             }
             self.release_backend(pool, backend);
         }

@@ -85,7 +85,7 @@ impl RelayContext<'_> {
     }
 
     /// Derives what a snapshot does not store: each relay's mode, the side of each detached leg, the draining legs'
-    /// share of the backends' counts, and the counts of removed backends.
+    /// share of the backends' counts, the counts of removed backends, and the flow of each client's backend.
     pub fn finish_restore(&mut self) {
         for id in 0..self.slots.all().len() as u32 {
             let Some((tcb, relay)) = self.slots.leg(id) else { continue };
@@ -99,6 +99,7 @@ impl RelayContext<'_> {
             {
                 counts.connections = counts.connections.saturating_add(1);
             }
+            self.note_flow(id);
         }
 
         for connection in self.forwarded.open().filter(|connection| is_removed(connection.index)) {

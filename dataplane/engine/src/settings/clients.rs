@@ -22,11 +22,14 @@ pub struct Clients {
     pub routes: Vec<Route>,
     /// Reset clients that match no route, instead of using the relay's default pool.
     pub routes_only: bool,
-    /// Report closed connections through [`crate::shard::Shard::take_connection_ends`].
+    /// Report normal ends too through [`crate::shard::Shard::take_connection_ends`].
     pub log: bool,
     /// Do not report connections that the client closed without any payload.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub log_skips_empty: bool,
+    /// Also report each client when a backend has accepted it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub log_starts: bool,
 }
 
 /// Maps TLS server names to a pool.

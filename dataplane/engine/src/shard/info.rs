@@ -204,6 +204,7 @@ impl Shard {
                 + shared.tls.memory_bytes()
                 + self.forwarding.memory_bytes()
                 + self.relays.tables().memory_bytes()
+                + self.relays.details_bytes()
                 + self.group.sticky.as_ref().map_or(0, |table| table.memory_bytes())
                 + self.usage.memory_bytes(),
         }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use super::Shard;
 use crate::addr::Flow;
+use crate::connection_log::Pauses;
 use crate::connections::Usage;
 use crate::forwarded::{ForwardTable, Forwarded};
 use crate::group::PoolUpdate;
@@ -34,6 +35,7 @@ pub struct Remembered {
     forwarding: ForwardTable,
     sticky: Option<Box<StickyTable>>,
     spent_cookies: SpentCookies,
+    pauses: Pauses,
     lost: Vec<LostConnection>,
 }
 
@@ -103,6 +105,7 @@ impl Remembered {
             forwarding: shard.forwarding,
             sticky,
             spent_cookies: shard.spent_cookies,
+            pauses: shard.end_log.pauses,
             lost,
         }
     }
@@ -137,6 +140,7 @@ impl Remembered {
             ..Shard::new(self.index, self.config, content)
         };
         shard.group.sticky = self.sticky;
+        shard.end_log.pauses = self.pauses;
         common.apply_to(&mut shard);
 
         let mut lost = self.lost;

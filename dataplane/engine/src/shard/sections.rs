@@ -65,6 +65,11 @@ const PORTS: u16 = 22;
 const UNRECORDED: u16 = 23;
 /// The section that holds what connecting legs have [offered](crate::tcp::offer) their backends.
 const OFFERS: u16 = 24;
+/// The sections that hold the attempts and times of relayed and forwarded clients, for the connection log.
+const RELAYED_SETUPS: u16 = 25;
+const FORWARDED_SETUPS: u16 = 26;
+/// The section that holds the time that takeovers have skipped.
+const PAUSES: u16 = 27;
 /// The sections that list the terminated and the forwarded connections that an operator has ended.
 const DISCONNECTED: u16 = 30;
 const DISCONNECTED_FORWARDED: u16 = 31;
@@ -111,6 +116,9 @@ impl Shard {
         save_section(UNRECORDED, out, |out| save_unrecorded(&self.pools, out));
         save_section(WINDOWS, out, |out| self.slots.save_windows(out));
         save_section(OFFERS, out, |out| self.slots.save_offers(out));
+        save_section(RELAYED_SETUPS, out, |out| self.relays.save_setups(out));
+        save_section(FORWARDED_SETUPS, out, |out| self.forwarding.save_setups(out));
+        save_section(PAUSES, out, |out| self.end_log.pauses.save(out));
         save_section(SLOW_READERS, out, |out| self.scheduler.save_slow_readers(out));
         save_section(FIXED_BUFFERS, out, |out| save_fixed_buffers(&self.config, out));
         if let Some(at) = self.shared.frame_loss_at {
@@ -161,6 +169,9 @@ impl Shard {
                 UNRECORDED => restore_unrecorded(&mut self.pools, body)?,
                 WINDOWS => self.slots.restore_windows(&mut Reader::new(body))?,
                 OFFERS => self.slots.restore_offers(&mut Reader::new(body))?,
+                RELAYED_SETUPS => self.relays.restore_setups(&self.slots, body)?,
+                FORWARDED_SETUPS => self.forwarding.restore_setups(body)?,
+                PAUSES => self.end_log.pauses.restore(&mut Reader::new(body))?,
                 FIXED_BUFFERS => {
                     restore_fixed_buffers(Arc::make_mut(&mut self.config), &mut Reader::new(body))?
                 }

@@ -35,4 +35,9 @@ impl Shard {
     pub fn take_over(&mut self, now: Instant) {
         self.shared.took_over_at = Some(self.now.max(now));
     }
+
+    /// Records that shard time has skipped `pause_us` at `now`, for the durations in the connection log.
+    pub fn record_pause(&mut self, now: Instant, pause_us: u64) {
+        self.end_log.pauses.add(self.now.max(now), pause_us);
+    }
 }

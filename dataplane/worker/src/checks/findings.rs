@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU16, AtomicU32, AtomicU64, O
 use arrayvec::ArrayVec;
 use crossbeam::channel::Sender;
 use engine::addr::{Addr, Endpoint, Flow};
+use engine::backend_stats::StatsTable;
 use engine::pool::BackendCounts;
 use engine::settings::{BackendConfig, PoolSettings, ProxyHeader};
 use engine::wire::proxy;
@@ -54,6 +55,8 @@ pub struct Findings {
     pub(super) tls_thread: Option<TlsThread>,
     pub(super) commands: Option<Sender<CommandJob>>,
     marks: Marks,
+    /// What real clients have experienced with the backends.
+    pub stats: Arc<StatsTable>,
 }
 
 /// The next address of a backend with a host name.
@@ -154,6 +157,12 @@ impl Findings {
     /// Creates the state for these pools, with the health of every backend unknown.
     #[must_use]
     pub fn new(checks: &[PoolCheck], pools: &[PoolSettings]) -> Findings {
+        Findings::continuing(checks, pools, StatsTable::new(pools, |_, _| Arc::default()))
+    }
+
+    /// Like [`new`](Self::new), with statistics that outlast this configuration.
+    #[must_use]
+    pub fn continuing(checks: &[PoolCheck], pools: &[PoolSettings], stats: StatsTable) -> Findings {
         let checked =
             || checks.iter().filter_map(|check| Some((check, pools.get(usize::from(check.pool))?)));
         let remotes = checked().flat_map(|(check, pool)| {
@@ -181,6 +190,7 @@ impl Findings {
         Findings {
             ranges: ranges.collect(),
             commands: None,
+            stats: Arc::new(stats),
             tls_thread: TlsThread::new(&checks, remotes.len()),
             backends: checked().map(|(_, pool)| backends(pool)).collect(),
             remotes: remotes.into(),

@@ -17,6 +17,8 @@ pub(super) struct Health {
     /// Time of the last state change.
     pub since_us: u64,
     pub fault: Option<Fault>,
+    /// How long the last check took to pass or fail.
+    pub duration_us: Option<u64>,
     /// The shards have a state for this backend from another node, which a single result must not override.
     pub needs_confirmation: bool,
     /// The state follows from `rise` or `fall` consecutive results.

@@ -84,6 +84,7 @@ struct Target {
     /// When the check after the running one starts.
     next_us: u64,
     running: Option<Running>,
+    began_us: u64,
     health: Health,
     /// A reload or DNS has added the backend, and its first result has not been reported yet.
     is_new: bool,
@@ -116,6 +117,8 @@ pub struct Finding {
     pub is_up: Option<bool>,
     /// Time since the last state change, in microseconds.
     pub for_us: u64,
+    /// How long the last check took to pass or fail, in microseconds.
+    pub duration_us: Option<u64>,
     pub fault: Option<Fault>,
 }
 
@@ -354,6 +357,7 @@ impl Prober {
                 backend: target.backend as u16,
                 is_up: target.health.verdict().or_else(|| target.health.is_up.filter(agrees)),
                 for_us: now_us.saturating_sub(target.health.since_us),
+                duration_us: target.health.duration_us,
                 fault: target.health.fault,
             }
         })
@@ -447,6 +451,7 @@ impl Prober {
 
         let target = &mut self.targets[index];
         target.next_us = target.due_us;
+        target.began_us = now_us;
 
         if matches!(self.findings.checks[target.check].kind, CheckKind::Command { .. }) {
             if self.commands.submit(now_us, &self.findings, target.check, index) {
@@ -541,6 +546,7 @@ impl Prober {
         let check = &self.findings.checks[target.check];
         if target.addr == self.findings.remotes[index].resolved() {
             target.health.record(now_us, result, check);
+            target.health.duration_us = Some(now_us.saturating_sub(target.began_us));
             self.findings.set_state(index, target.check, &target.health);
         }
         if let Some(fast_us) = check.fast_us.filter(|_| target.health.is_changing()) {
@@ -754,6 +760,7 @@ impl Target {
             due_us: 0,
             next_us: 0,
             running: None,
+            began_us: 0,
             health: Health::default(),
             is_new: false,
         }

@@ -16,6 +16,7 @@ use crate::io::{Io, MAIN_WORKER};
 use crate::mailbox::earliest;
 use crate::monitor::Monitor;
 use crate::monitor::overload::OverloadWatch;
+use crate::monitor::traffic::{Cooldowns, PathSampler};
 use crate::monitor::unserved::Unserved;
 use crate::nic::Nic;
 use crate::query::Query;
@@ -37,6 +38,8 @@ pub struct Group<N: Nic> {
     unserved: Unserved,
     overload: OverloadWatch,
     scans: BackendScans,
+    cooldowns: Cooldowns,
+    paths: PathSampler,
     /// End time of the most recent stall. Directives published before then are not trusted.
     stalled_until_us: u64,
 }
@@ -65,6 +68,8 @@ impl<N: Nic> Group<N> {
             unserved,
             overload,
             scans,
+            cooldowns: Cooldowns::default(),
+            paths: PathSampler::default(),
             stalled_until_us: 0,
         }
     }
@@ -154,6 +159,7 @@ impl<N: Nic> Group<N> {
         self.replica.stepper.log.resolve_peers(now_us, io);
         self.overload.poll(now_us, &mut self.replica, io);
         self.unserved.poll(now_us, &self.replica, io);
+        self.paths.poll(now_us, &mut self.replica.stepper);
 
         let is_reloading = self.replica.upcoming_checks().is_some()
             || !Arc::ptr_eq(&self.monitor.findings, &self.replica.stepper.config.checks);
@@ -169,6 +175,7 @@ impl<N: Nic> Group<N> {
             io.resolve_backends(now_us, pools.flatten().filter_map(|backend| backend.addr));
         }
         self.monitor.sync_shards(now_us, &mut self.replica, io);
+        self.cooldowns.poll(now_us, &mut self.replica);
 
         // A shard's queue holds only a few commands, so further changes may be waiting.
         let Stepper { shards, config, .. } = &self.replica.stepper;

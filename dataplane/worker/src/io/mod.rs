@@ -55,6 +55,7 @@ const RESETS_PER_SECOND: u32 = 10_000;
 /// Per-worker limit on ICMP errors delivered to shards. All connections may hit a smaller MTU at the same time, but
 /// forged errors must not fill the log.
 const ICMP_ERRORS_PER_SECOND: u32 = 1_000;
+const LOGGED_REFUSALS_PER_SECOND: u32 = 10_000;
 
 pub(crate) struct Io<N: Nic> {
     pub index: u16,
@@ -106,6 +107,8 @@ pub(crate) struct Limits {
     pub echo: RateLimit,
     pub resets: RateLimit,
     pub icmp_errors: RateLimit,
+    /// The refused SYNs that are passed to the connection log.
+    pub refusals: RateLimit,
     pub pacer: Pacer,
     pub unmatched: UnmatchedSenders,
 }
@@ -116,6 +119,7 @@ impl Default for Limits {
             echo: RateLimit::per_second(ECHO_REPLIES_PER_SECOND),
             resets: RateLimit::per_second(RESETS_PER_SECOND),
             icmp_errors: RateLimit::per_second(ICMP_ERRORS_PER_SECOND),
+            refusals: RateLimit::per_second(LOGGED_REFUSALS_PER_SECOND),
             pacer: Pacer::default(),
             unmatched: UnmatchedSenders::default(),
         }

@@ -4,6 +4,7 @@
 
 mod egress;
 pub(crate) mod overload;
+pub(crate) mod traffic;
 pub(crate) mod unserved;
 mod watch;
 

@@ -122,6 +122,7 @@ fn write(input: Input<'_>, mut sink: impl FnMut(&[u8])) -> RecordKind {
                 BackendChange::Down => (2, 0, Addr::UNSPECIFIED_IPV4),
                 BackendChange::Address(Endpoint { addr, port }) => (3, port, addr),
                 BackendChange::Disabled => (4, 0, Addr::UNSPECIFIED_IPV4),
+                BackendChange::Failing => (5, 0, Addr::UNSPECIFIED_IPV4),
             };
             put(&[&command.pool.to_le_bytes(), &command.backend.to_le_bytes(), &[change]]);
             put(&[&weight.to_le_bytes(), &addr.octets(), &[command.ends.into()]]);
@@ -329,6 +330,7 @@ impl<'a> Body<'a> {
                 BackendChange::Address(Endpoint::new(Addr::from_octets(addr), port))
             }
             ([4], ..) => BackendChange::Disabled,
+            ([5], ..) => BackendChange::Failing,
             _ => return Err(RefusedRecord::Malformed),
         };
         let [terminate @ (0 | 1)] = self.bytes()? else { return Err(RefusedRecord::Malformed) };
@@ -434,7 +436,7 @@ mod tests {
         #[test]
         fn each_input_round_trips(pool: u16, backend: u16, terminate: bool, ids: [u32; 3], bytes: u64) {
             let addr = Addr::from_octets([pool as u8; 16]);
-            for change in [BackendChange::Weight(!pool), BackendChange::Disabled, BackendChange::Up, BackendChange::Down, BackendChange::Address(Endpoint::new(addr, pool))] {
+            for change in [BackendChange::Weight(!pool), BackendChange::Disabled, BackendChange::Failing, BackendChange::Up, BackendChange::Down, BackendChange::Address(Endpoint::new(addr, pool))] {
                 assert_round_trip(Input::Command(&BackendUpdate { pool, backend, change, ends: terminate }), 32);
             }
             let flow = Flow { local: Endpoint::new(addr, pool), remote: Endpoint::new(addr, backend) };

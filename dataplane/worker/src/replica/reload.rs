@@ -101,6 +101,8 @@ impl Reload {
             }
             let had_clients = stepper.shards.slots[index].shard.pools().has_sticky_clients();
             let on_backups = pools_on_backups(&stepper.shards.slots[index].shard, settings);
+            // The entries of the connection log have the old indices.
+            stepper.shards.emit_ended(io);
             if !stepper.log_and_step(index, now, settings.as_input(&unchecked), io) {
                 return false;
             }
@@ -110,6 +112,7 @@ impl Reload {
                 &settings.config,
             );
             stepper.shards.slots[index].leave_backups(&on_backups, settings);
+            stepper.shards.slots[index].shard.set_stats(Some(Arc::clone(&settings.checks.stats)));
 
             stepper.shards.charge_reload(index);
             if stepper.shards.budget.is_spent() {

@@ -8,7 +8,7 @@ use std::{
 };
 
 use admin::{BackendCommand, RequestError, Unavailable, UnreachedGroup};
-use controlplane::NodeState;
+use controlplane::{NodeState, Severity};
 use crossbeam::channel::Receiver;
 use engine::settings::PoolSettings;
 use engine::shard::{BackendChange, BackendUpdate, Staleness};
@@ -41,8 +41,7 @@ impl Sources {
             return Err(RequestError::Conflict(self.explain_missing_primary()?));
         }
 
-        let BackendCommand { pool, backend, weight, reset, clear_stale, .. } = &command;
-        info!(pool, backend, weight, reset, clear_stale, "backend command executed");
+        self.log_command(&command, "");
 
         let members = self.members()?;
         let with_primary = |group: usize| UnreachedGroup {
@@ -51,6 +50,24 @@ impl Sources {
         };
         let elsewhere = unreached.into_iter().map(with_primary).collect();
         Ok(BackendCommand { elsewhere, ..command })
+    }
+
+    fn log_command(&self, command: &BackendCommand, origin: &str) {
+        let BackendCommand { pool, backend, weight, reset, clear_stale, .. } = command;
+        let effect = match weight.unwrap_or_default() {
+            0 if *reset => "disabled".into(),
+            0 => "drained".into(),
+            weight if *clear_stale => format!("enabled with weight {weight}"),
+            weight => format!("given weight {weight}"),
+        };
+        let text = format!("{pool}/{backend} was {effect} by a command{origin}");
+        info!(event = "backend_command", pool, backend, weight, reset, clear_stale, "{text}");
+        self.events.push(None, Severity::Info, "backend_command", text);
+    }
+
+    /// Logs the backends that have begun or ceased to fail real clients.
+    pub fn review_backends(&self) {
+        self.configs.backend_stats.review(&self.events);
     }
 
     /// Explains why no group has executed a command.
@@ -139,11 +156,7 @@ impl Sources {
         let command: BackendCommand = serde_json::from_slice(text)?;
         let done = self.execute(group, &command)?;
         if done {
-            let BackendCommand { pool, backend, weight, reset, .. } = command;
-            info!(
-                group,
-                pool, backend, weight, reset, "executed a backend command from another node"
-            );
+            self.log_command(&command, " on another node");
         }
         Ok(done)
     }

@@ -111,6 +111,7 @@ mod tests {
             ("192.0.2.21:80", Some(("up", 4)), [5, 9], None),
         ] {
             let health = health.map(|(state, for_s)| BackendHealth {
+                duration_us: None,
                 state: state.into(),
                 reason: None,
                 for_us: Some(for_s * SECOND_US),

@@ -93,6 +93,19 @@ impl<'a> ForwardedRef<'a> {
         Instant::from_micros(self.shard.forwarding.account(self.id).opened_us)
     }
 
+    /// Adds the backend's SYN-ACK, which has arrived at the shard time `now`, to its statistics.
+    /// Returns whether the caller must report [`ForwardChange::AcceptedSlowly`].
+    #[inline]
+    #[must_use]
+    pub fn record_syn_ack(&self, now: Instant) -> bool {
+        let account = self.shard.forwarding.account(self.id);
+        let time_us = account.setup.attempt_us(now.as_micros().saturating_sub(account.opened_us));
+        if let Some(stats) = self.shard.end_log.backend(self.pool.into(), self.index) {
+            stats.record_connect_time(time_us);
+        }
+        time_us >= 1000
+    }
+
     #[must_use]
     pub fn idle_timeout_us(&self) -> Option<u64> {
         self.shard.forwarded().timeouts(self.id).0

@@ -61,6 +61,12 @@ impl<'a> PoolsView<'a> {
             .is_some_and(|pool| pool.makes_available(command.backend, command.change))
     }
 
+    /// Returns whether a backend that keeps failing should be avoided, and is not avoided yet.
+    #[must_use]
+    pub fn can_cool_down(self, pool: u16, backend: u16, now: Instant) -> bool {
+        self.shard.pools.get(usize::from(pool)).is_some_and(|pool| pool.can_cool_down(backend, now))
+    }
+
     /// Returns whether a segment is from a client of a pool that `is_selected` by its index, or belongs to a forwarded
     /// connection of such a pool. A relay's backend never matches, so that it is not taken for dead.
     #[must_use]

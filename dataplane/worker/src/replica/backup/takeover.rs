@@ -1,6 +1,8 @@
 //! Promotes a backup to primary: applies the rest of the log, claims the VIP, and kicks the connections. This order
 //! ensures that no client sees a state older than what it has already been sent.
 
+use std::sync::Arc;
+
 use contract::{Announcer, GateMode, Role};
 use engine::time::Instant;
 
@@ -73,11 +75,16 @@ impl<N: Nic> Replica<N> {
         self.reload.is_due = true;
         self.decisions.begin(!has_followed);
 
-        let Stepper { ownership, shards, log, .. } = &mut self.stepper;
+        let Stepper { ownership, shards, log, config, .. } = &mut self.stepper;
         ownership.in_service = true;
         shards.set_owners(self.mailbox.owners());
         log.begin(now_us, self.directive.logs, mode, io);
+        let primary_time = shards.primary_time(now_us);
         if has_followed {
+            // A switchover is too brief to expire timers, but the log may have been idle before it.
+            if mode != GateMode::Open {
+                shards.record_log_time(primary_time);
+            }
             shards.resume_time_from_log(now_us);
         }
 
@@ -88,11 +95,14 @@ impl<N: Nic> Replica<N> {
             }
             if has_followed && mode == GateMode::Open {
                 slot.shard.take_over(now);
+                slot.shard.record_pause(now, primary_time.since_us(now));
             }
             slot.shard.membership().set_ledger_clock(now, Instant::from_micros(now_us));
             slot.last_sent.begin();
             // The previous primary has already logged these ended connections.
             slot.shard.take_connection_ends(|_| ());
+            let has_settings = slot.settings == shards.known.current;
+            slot.shard.set_stats(has_settings.then(|| Arc::clone(&config.checks.stats)));
             // No segments are lost in a switchover, so no kick is needed.
             slot.kick_due = mode == GateMode::Open || !has_followed;
         }

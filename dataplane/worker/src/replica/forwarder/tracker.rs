@@ -75,6 +75,8 @@ pub(crate) struct Tracker {
     is_sampled: bool,
     /// The shard time of the last poll.
     shard_now: Instant,
+    /// Shard time minus local time, in wrapping arithmetic.
+    clock_offset_us: u64,
     /// When this node last dropped a frame because it was overloaded.
     pub(super) frame_loss_us: Option<u64>,
     /// The last transparent connection to a backend that timed out, and its shard time.
@@ -121,6 +123,7 @@ impl Tracker {
             offload: records.map(Offload::new),
             is_sampled,
             shard_now: now.shard,
+            clock_offset_us: now.shard.as_micros().wrapping_sub(now.local_us),
             unaudited: 0..count,
             next_audit_us: now.local_us + AUDIT_DELAY_US,
             audit_interval_us: AUDIT_INTERVAL_US * u64::from(shards),
@@ -232,6 +235,10 @@ impl Tracker {
         if before.awaits_backend() && state == State::SynReceived {
             // The client is about to receive this backend's SYN-ACK, so no other backend may be tried.
             self.changes.remove(id, ForwardChange::is_retry);
+            let now = Instant::from_micros(now_us.wrapping_add(self.clock_offset_us));
+            if connection.record_syn_ack(now) {
+                self.queue_change(id, ForwardChange::AcceptedSlowly);
+            }
         }
         if state == State::Closed && before != state {
             return self.close(id, before);

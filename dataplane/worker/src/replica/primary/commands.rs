@@ -41,10 +41,15 @@ impl<N: Nic> Replica<N> {
         accepted
     }
 
+    /// Returns whether commands may be queued that refer to the shards' current indices. A reload
+    /// changes those, and discards the queued commands.
+    pub fn takes_commands(&self) -> bool {
+        self.stepper.ownership.serves() && !self.is_quiescing() && !self.reload.is_due
+    }
+
     /// Like [`queue_command`](Self::queue_command), for the shards that still have a removed backend.
     pub fn queue_for_removed(&mut self, command: &RemovedCommand) -> bool {
-        // A reload discards the queued commands.
-        if !self.stepper.ownership.serves() || self.is_quiescing() || self.reload.is_due {
+        if !self.takes_commands() {
             return false;
         }
 
@@ -94,8 +99,7 @@ impl<N: Nic> Replica<N> {
         io: &mut Io<N>,
         mut report: impl FnMut(&BackendUpdate, Option<usize>, &mut Io<N>),
     ) -> bool {
-        // Pool indices may differ in settings that the shards have not applied yet.
-        if !self.stepper.ownership.serves() || self.is_quiescing() || self.reload.is_due {
+        if !self.takes_commands() {
             return true;
         }
         let mut all_queued = true;
@@ -162,7 +166,8 @@ impl<N: Nic> Stepper<N> {
                 // A reset also marks its backend as up, so one record suffices for a recovery.
                 let command =
                     reset.take_if(|_| command.change == BackendChange::Up).unwrap_or(command);
-                if !matches!(command.change, BackendChange::Up | BackendChange::Down) {
+                use BackendChange::{Down, Failing, Up};
+                if !matches!(command.change, Up | Down | Failing) {
                     decisions.note_change();
                 }
                 if !self.execute_command(index, now, &command, io) {

@@ -8,7 +8,7 @@
 
 use contract::hop_tags;
 use engine::guard::{Guard, MAX_REPLY_LEN, Verdict};
-use engine::shard::{NO_SLOT, Shard};
+use engine::shard::{ConnectionEnd, NO_SLOT, Rejection, Shard, Stage};
 use engine::time::Instant;
 use engine::wire::ethernet::Mac;
 use engine::wire::segment::{self, Segment};
@@ -92,6 +92,9 @@ impl<N: Nic> Screen<'_, N> {
                     true => Counter::strangers,
                     false => Counter::suspects,
                 };
+                if let Some((service, rejection)) = guard.take_rejection() {
+                    self.log_rejection(&segment, service, rejection);
+                }
                 self.refuse(frame, &response[..response_len], reason);
             }
 
@@ -125,6 +128,18 @@ impl<N: Nic> Screen<'_, N> {
         {
             tap.dropped(Direction::DroppedLater, frame.bytes(), reason);
         }
+    }
+
+    #[cold]
+    fn log_rejection(&mut self, segment: &Segment<'_>, service: u16, rejection: Rejection) {
+        let Io { limits, events, counters, .. } = self.io;
+        let is_logged = limits.refusals.allows(self.now_us)
+            && events.emit_end(ConnectionEnd::new(
+                Stage::Refused(rejection),
+                segment.flow,
+                service,
+            ));
+        counters.connections_unlogged += u64::from(!is_logged);
     }
 
     fn reset(&mut self, segment: &Segment<'_>, response: &mut [u8]) -> usize {

@@ -4,7 +4,7 @@ use engine::settings::{PoolMode, SettingsBuilder};
 use engine::shard::BackendChange;
 use engine::wire::tcp::Flags;
 
-use super::cases::{ping_pong, refused};
+use super::cases::{fail_over, ping_pong, refused};
 use super::rig::{BACKEND, FAULTY, Rig, config};
 use crate::forwarding::usage;
 use crate::packets::{TEST_HOST, syn_from};
@@ -147,5 +147,33 @@ fn own_frame_loss_extends_the_connect_timeout_for_a_limited_time() {
 
         rig.filter = Box::new(|_| None);
         assert_eq!(ping_pong(&mut rig, 3_000), is_served, "{mode:?}, {overload_s} s");
+    }
+}
+
+#[test]
+fn log_has_the_attempts_the_connect_time_and_the_duration_after_a_failover() {
+    for (mode, is_planned) in MODES.into_iter().flat_map(|mode| [(mode, false), (mode, true)]) {
+        let mut config = config(mode, &[BACKEND]);
+        config.pools[0].connect_timeout_us = 3_000_000;
+        let mut rig = refused_once(&config);
+        let began_us = rig.world.now_us - 100_000;
+
+        // The second attempt succeeds with its retransmission.
+        rig.filter = Box::new(|segment| (segment.flags == Flags::SYN).then(Vec::new));
+        rig.run_ms(700);
+        rig.filter = Box::new(|_| None);
+        assert!(ping_pong(&mut rig, 3_000), "{mode:?}");
+
+        rig.run_ms(1_700);
+        fail_over(&mut rig, is_planned);
+        rig.run_ms(500);
+        let lasted_us = rig.world.now_us - began_us;
+        rig.client.abort();
+        rig.run_ms(100);
+
+        let [end] = rig.ended_connections()[..] else { panic!("{mode:?}") };
+        assert_eq!((end.attempts, end.queue_ms), (2, 0), "{end:?}");
+        assert!(end.connect_ms.is_some_and(|ms| ms.abs_diff(1_000) < 20), "{end:?}");
+        assert!(end.lasted_us.abs_diff(lasted_us) < 20_000, "{lasted_us} {end:?}");
     }
 }

@@ -265,7 +265,7 @@ fn idle_time_bytes_and_duration_survive_a_takeover() {
         rig.run_ms(12_000);
         let ends = rig.ended_connections();
         assert!(matches!(ends[..], [end] if (end.bytes_in, end.bytes_out) == (4, 4)), "{ends:?}");
-        assert!((19_500_000..23_500_000).contains(&ends[0].lasted_us), "{ends:?}");
+        assert!((19_500_000..24_500_000).contains(&ends[0].lasted_us), "{ends:?}");
     }
 }
 

@@ -368,6 +368,9 @@ impl Mirror {
         if let Some((_, relay)) = cx.slots.leg(client) {
             relay.backend = Some(self.leg(role.other()).backend);
         }
+        if let Some(leg) = self.leg(role.other()).id {
+            cx.note_flow(leg);
+        }
     }
 
     /// Resets a backend's connection, so that the backend cannot mistake partial data for the complete stream.

@@ -49,7 +49,7 @@ impl Mirror {
             if !tcb.has(TcbFlags::ACCEPTED)
                 && let Some((pool, backend)) = cx.slots.backend_of(id, id)
             {
-                cx.pools[pool].refused(backend, cx.now);
+                cx.record_failure(pool, backend);
                 guard_refused(cx, id);
             }
         }

@@ -1,5 +1,7 @@
 //! `holdfast backends`: lists and controls the backends of a running node.
 
+mod timing;
+
 use std::{io::Write, process::ExitCode};
 
 use admin::{
@@ -46,6 +48,7 @@ pub fn backends(args: &BackendsArgs) -> anyhow::Result<ExitCode> {
             render(pools, knows_counts)
                 + &weight_mismatches(pools, &status.groups)
                 + &missing_groups(&status.groups)
+                + &timing::render(pools)
         }
     };
     output::stdout().write_all(text.as_bytes())?;
@@ -193,7 +196,7 @@ fn render(pools: &[PoolStatus], knows_counts: bool) -> String {
             text += &format!("{} has no backends, so its clients are refused\n", pool.name);
         }
         text += &(replays(pool) + &standby(pool) + &refused(pool));
-        text.extend(return_routes(pool).map(|line| line + "\n"));
+        text.extend(warnings(pool).map(|line| line + "\n"));
     }
     if !knows_counts {
         text += "the counts are unknown, because this node does not hold the connections; run this command on the primary\n";
@@ -201,10 +204,16 @@ fn render(pools: &[PoolStatus], knows_counts: bool) -> String {
     text
 }
 
-/// Returns a warning for each backend whose replies to the clients' addresses do not arrive.
-pub fn return_routes(pool: &PoolStatus) -> impl Iterator<Item = String> {
-    let timeouts = pool.backends.iter().filter_map(|backend| backend.unanswered.as_ref());
-    timeouts.map(|timeout| format!("NO RETURN ROUTE: {}", text::printable(&timeout.problem)))
+/// Returns a warning for each backend that fails real clients, unless its health already explains that.
+pub fn warnings(pool: &PoolStatus) -> impl Iterator<Item = String> {
+    pool.backends.iter().filter_map(|backend| {
+        if let Some(timeout) = &backend.unanswered {
+            return Some(format!("NO RETURN ROUTE: {}", text::printable(&timeout.problem)));
+        }
+        let is_down = backend.health.as_ref().is_some_and(|health| health.state == "down");
+        let problem = backend.failing.as_ref().filter(|_| !is_down)?;
+        Some(format!("FAILING: {}/{} {}", pool.name, backend.name, text::printable(problem)))
+    })
 }
 
 /// Returns a line with the pool's replay totals, or an empty string if replay is off.
@@ -377,7 +386,8 @@ mod tests {
             ..backend("pg1")
         });
         let (state, reason) = ("down".into(), Some("HTTP 503".into()));
-        let health = Some(BackendHealth { state, reason, for_us: Some(3_000_000) });
+        let health =
+            Some(BackendHealth { duration_us: None, state, reason, for_us: Some(3_000_000) });
         pool.backends.push(BackendStatus { health, ..backend("pg2") });
         let counts = [("no_backend", 7000), ("no_port", 0), ("opened", 9), ("no_such_thing", 3)];
         pool.counters.extend(counts.map(|(name, count)| (name.to_owned(), count)));
