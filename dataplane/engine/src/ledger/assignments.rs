@@ -69,13 +69,13 @@ pub(crate) struct Assignments {
 impl Assignments {
     pub fn with_capacity(clients: usize) -> Assignments {
         let sets = clients.div_ceil(KEYS_PER_SET);
-        // In this form, an optimized build touches no page, which would stall the worker in a reload.
-        let words = || vec![0; sets * WAYS].into_iter().map(AtomicU64::new).collect();
+        // Writing the zeros would touch every page, which stalls the worker for longer than a peer waits.
+        let words = || bytemuck::zeroed_slice_box(sets * WAYS);
         Assignments {
             headers: words(),
             values: words(),
             users: words(),
-            versions: (0..sets).map(|_| AtomicU32::new(0)).collect(),
+            versions: bytemuck::zeroed_slice_box(sets),
             inherited: AtomicU32::new(0),
         }
     }
@@ -202,6 +202,17 @@ mod tests {
 
     fn key(number: u64) -> u64 {
         number << 40
+    }
+
+    #[test]
+    fn new_table_touches_no_page() {
+        let page_faults = || {
+            let stat = std::fs::read_to_string("/proc/thread-self/stat").unwrap();
+            stat.rsplit_once(") ").unwrap().1.split(' ').nth(7).unwrap().parse::<u64>().unwrap()
+        };
+        let before = page_faults();
+        let _table = std::hint::black_box(Assignments::with_capacity(2 << 20));
+        assert!(page_faults() - before < 1_000, "the table has 32,768 pages");
     }
 
     #[test]
