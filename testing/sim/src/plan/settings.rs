@@ -14,6 +14,7 @@ pub(super) fn vary(plan: &mut Plan, random: &mut Random) {
             service.dscp = dscp;
             service.keepalive.iter_mut().for_each(|keepalive| keepalive.idle_us = idle_us);
             (service.clients.log, service.clients.log_skips_empty) = log;
+            service.clients.log_starts = log == (true, false);
         });
     }
     (0..config.pools.len()).for_each(|pool| vary_pool(plan, random, pool));

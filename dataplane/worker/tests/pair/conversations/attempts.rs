@@ -155,8 +155,12 @@ fn log_has_the_attempts_the_connect_time_and_the_duration_after_a_failover() {
     for (mode, is_planned) in MODES.into_iter().flat_map(|mode| [(mode, false), (mode, true)]) {
         let mut config = config(mode, &[BACKEND]);
         config.pools[0].connect_timeout_us = 3_000_000;
-        let mut rig = refused_once(&config);
-        let began_us = rig.world.now_us - 100_000;
+        let mut rig = Rig::new(1, &config);
+        rig.filter =
+            Box::new(|segment| (segment.flags == Flags::SYN).then(|| vec![refused(segment)]));
+        let began_us = rig.world.now_us;
+        rig.connect();
+        rig.run_ms(100);
 
         // The second attempt succeeds with its retransmission.
         rig.filter = Box::new(|segment| (segment.flags == Flags::SYN).then(Vec::new));
@@ -167,11 +171,12 @@ fn log_has_the_attempts_the_connect_time_and_the_duration_after_a_failover() {
         rig.run_ms(1_700);
         fail_over(&mut rig, is_planned);
         rig.run_ms(500);
-        let lasted_us = rig.world.now_us - began_us;
         rig.client.abort();
-        rig.run_ms(100);
+        let has_ended = |rig: &Rig| rig.world.nodes.iter().any(|node| !node.ended.is_empty());
+        assert!(rig.run_until(1_000, has_ended), "{mode:?}");
+        let lasted_us = rig.world.now_us - began_us;
 
-        let [end] = rig.ended_connections()[..] else { panic!("{mode:?}") };
+        let end = rig.ended_connections()[0];
         assert_eq!((end.attempts, end.queue_ms), (2, 0), "{end:?}");
         assert!(end.connect_ms.is_some_and(|ms| ms.abs_diff(1_000) < 20), "{end:?}");
         assert!(end.lasted_us.abs_diff(lasted_us) < 20_000, "{lasted_us} {end:?}");
