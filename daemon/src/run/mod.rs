@@ -58,7 +58,7 @@ use contract::Incarnation;
 use controlplane::{Action, AnyRegister, History, Outcome};
 use crossbeam::channel::Receiver;
 use dpdk::{Eal, Mbuf};
-use engine::{content::Content, shard::ConnectionEnd, wire::ethernet::Mac};
+use engine::{content::Content, shard::ConnectionRecord, wire::ethernet::Mac};
 use hw_profiles::Attach;
 use runner::{Control, PeerCommand, Request};
 use tracing::{info, warn};
@@ -576,7 +576,7 @@ fn start_logs(
     claims: Option<claim::Claims>,
     member_events: Receiver<runner::Stamped>,
     worker_events: Receiver<worker::events::Stamped>,
-    ends: Receiver<ConnectionEnd>,
+    ends: Receiver<ConnectionRecord>,
 ) -> anyhow::Result<Logs> {
     // The logging thread sees the changes of VIP ownership, so it also triggers `node.claim`.
     let ownership = claims.as_ref().map(claim::Claims::sender);

@@ -10,7 +10,7 @@ use arrayvec::ArrayVec;
 use contract::{Link, MAX_LINKS, Path};
 use crossbeam::channel::Receiver;
 use engine::addr::Addr;
-use engine::shard::ConnectionEnd;
+use engine::shard::ConnectionRecord;
 use engine::wire::ethernet::Mac;
 use engine::wire::ipv6;
 use handshake::{Handshaker, StepRunner};
@@ -66,7 +66,7 @@ pub struct Workers<N: Nic, S: ControlPlane> {
     pub queries: Vec<WakingSender<Query>>,
     pub events: Receiver<Stamped>,
     /// Records of closed connections, for services that have connection logging enabled.
-    pub ends: Receiver<ConnectionEnd>,
+    pub ends: Receiver<ConnectionRecord>,
     /// The caller reports the frames that the LAN's NIC drops, which the workers cannot see.
     pub frame_loss: FrameLoss,
 }
@@ -147,7 +147,7 @@ pub fn build_on<N: Nic, S: ControlPlane>(
 
     let node = Arc::new(node);
     let (event_sender, events) = events::channel();
-    let (end_sender, ends) = events::end_record_channel(&first.shard);
+    let (end_sender, ends) = events::connection_channel(&first.shard);
     let lan_capacity = configs.len() * first.gate_packets(&node) + node.queue_frames;
     let port_builder = PortBuilder { node: &node, layout, vips, queues, lan_capacity };
 

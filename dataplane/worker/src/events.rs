@@ -5,7 +5,7 @@ use contract::{Directive, Epoch, Mismatch};
 use crossbeam::channel::{Receiver, Sender, TrySendError, bounded};
 use engine::addr::Addr;
 use engine::settings::Settings;
-use engine::shard::{ConnectionEnd, InputError, Refusal};
+use engine::shard::{ConnectionRecord, InputError, Refusal};
 use engine::snapshot::SnapshotError;
 use engine::wire::ethernet::Mac;
 use replication::snapshot::SnapshotRejected;
@@ -256,7 +256,7 @@ pub(crate) struct Events {
     /// The time and the duration of the last reported stall.
     last_stall_us: (u64, u64),
     /// The connection log has a separate channel, so that it cannot crowd out events.
-    ends: Sender<ConnectionEnd>,
+    ends: Sender<ConnectionRecord>,
 }
 
 /// Creates the event channel to the control thread. Each worker gets a clone of the sender.
@@ -265,25 +265,25 @@ pub(crate) fn channel() -> (Sender<Stamped>, Receiver<Stamped>) {
 }
 
 /// Creates the channel for the connection log. It holds no more entries than there can be connections.
-pub(crate) fn end_record_channel(
+pub(crate) fn connection_channel(
     config: &Settings,
-) -> (Sender<ConnectionEnd>, Receiver<ConnectionEnd>) {
+) -> (Sender<ConnectionRecord>, Receiver<ConnectionRecord>) {
     let connections = config.max_connections as usize * usize::from(config.shards);
     bounded(connections.clamp(CAPACITY, ENDS_CAPACITY))
 }
 
 impl Events {
-    pub fn new(worker: u16, sender: Sender<Stamped>, ends: Sender<ConnectionEnd>) -> Events {
+    pub fn new(worker: u16, sender: Sender<Stamped>, ends: Sender<ConnectionRecord>) -> Events {
         Events { worker, sender, lost: 0, last_stall_us: (0, 0), ends }
     }
 
     /// Queues an entry for the connection log. Returns `false` if the channel is full.
-    pub fn emit_end(&self, ended: ConnectionEnd) -> bool {
+    pub fn emit_connection(&self, ended: ConnectionRecord) -> bool {
         self.ends.try_send(ended).is_ok()
     }
 
     /// Returns whether the connection log has fallen behind, so that it may soon lose records.
-    pub fn has_many_ends(&self) -> bool {
+    pub fn has_log_backlog(&self) -> bool {
         self.ends.len() > ENDS_CAPACITY / 8
     }
 

@@ -10,7 +10,7 @@ use std::{
 };
 
 use crossbeam::channel::{Receiver, RecvTimeoutError};
-use engine::shard::{ConnectionEnd, Coverage, Protection, Rejection, ReplayCause, Stage};
+use engine::shard::{ConnectionRecord, Coverage, Protection, Rejection, ReplayCause, Stage};
 use engine::tls::{TlsFailure, Version};
 use tracing::{field::display, info};
 use worker::events::Limit;
@@ -24,7 +24,7 @@ const BATCH_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Starts the connection logging thread, which exits when all workers have been dropped.
 pub fn start(
-    records: Receiver<ConnectionEnd>,
+    records: Receiver<ConnectionRecord>,
     configs: Arc<ConfigStore>,
 ) -> std::io::Result<JoinHandle<()>> {
     let log = move || {
@@ -45,7 +45,7 @@ pub fn start(
 
 /// Writes the entries of one quota's interval. Returns false if the workers have ended.
 fn write_interval(
-    records: &Receiver<ConnectionEnd>,
+    records: &Receiver<ConnectionRecord>,
     configs: &ConfigStore,
     quota: &mut Quota,
 ) -> bool {
@@ -65,7 +65,7 @@ fn write_interval(
     true
 }
 
-fn reason(record: &ConnectionEnd) -> &'static str {
+fn reason(record: &ConnectionRecord) -> &'static str {
     match record.stage {
         Stage::Refused(Rejection::Denied) => "denied",
         Stage::Refused(_) => "limit",
@@ -77,7 +77,7 @@ fn service_name(cluster: &Cluster, index: u16) -> &str {
     cluster.services.get(usize::from(index)).map_or("-", |service| &service.name)
 }
 
-fn backend_name(record: &ConnectionEnd, cluster: &Cluster) -> Option<String> {
+fn backend_name(record: &ConnectionRecord, cluster: &Cluster) -> Option<String> {
     let (pool, backend) = record.backend?;
     let configured = || {
         let pool = cluster.pools.get(usize::from(pool))?;
@@ -96,7 +96,7 @@ fn limit_key(rejection: Rejection) -> Option<&'static str> {
     Some(limits::key_and_remedy(limit).0)
 }
 
-fn write(record: &ConnectionEnd, cluster: &Cluster) {
+fn write(record: &ConnectionRecord, cluster: &Cluster) {
     let client = record.behind.unwrap_or(record.flow.remote);
     let proxy = record.behind.map(|_| display(record.flow.remote));
     let service = service_name(cluster, record.service);

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::Duration;
 
 use engine::addr::{Addr, Flow};
-use engine::shard::{ConnectionEnd, Stage};
+use engine::shard::{ConnectionRecord, Stage};
 
 /// The limits apply to this interval. The total is far below journald's, beyond which it would drop any line.
 pub const INTERVAL: Duration = Duration::from_secs(10);
@@ -29,7 +29,7 @@ pub struct Quota {
 
 impl Quota {
     /// Returns whether to write a line, and counts it in either case.
-    pub fn admits(&mut self, record: &ConnectionEnd, reason: &'static str) -> bool {
+    pub fn admits(&mut self, record: &ConnectionRecord, reason: &'static str) -> bool {
         // A client that gets no response retransmits its SYN.
         let is_refusal = matches!(record.stage, Stage::Refused(_));
         if is_refusal && self.refused.iter().any(|flows| flows.contains(&record.flow)) {
@@ -70,13 +70,13 @@ mod tests {
 
     use super::*;
 
-    fn denied(service: u16, client: u32, port: u16) -> ConnectionEnd {
+    fn denied(service: u16, client: u32, port: u16) -> ConnectionRecord {
         let remote = Endpoint::new(Ipv4Addr::from(client), port);
         let flow = Flow { local: Endpoint::new(Ipv4Addr::LOCALHOST, service), remote };
-        ConnectionEnd::new(Stage::Refused(Rejection::Denied), flow, service)
+        ConnectionRecord::new(Stage::Refused(Rejection::Denied), flow, service)
     }
 
-    fn lines(quota: &mut Quota, records: impl Iterator<Item = ConnectionEnd>) -> u32 {
+    fn lines(quota: &mut Quota, records: impl Iterator<Item = ConnectionRecord>) -> u32 {
         records.filter(|record| quota.admits(record, "denied")).count() as u32
     }
 

@@ -5,7 +5,7 @@ mod pauses;
 mod record;
 mod setup;
 
-pub use record::{ConnectionEnd, PathQuality, Rejection, Stage};
+pub use record::{ConnectionRecord, PathQuality, Rejection, Stage};
 pub(crate) use setup::{Setup, milliseconds};
 
 use std::sync::Arc;
@@ -20,9 +20,9 @@ pub(crate) use pauses::Pauses;
 const CAPACITY: usize = 1024;
 
 #[derive(Debug)]
-pub(crate) struct EndLog {
+pub(crate) struct ConnectionLog {
     /// The entries that have not been collected yet.
-    pub entries: Vec<ConnectionEnd>,
+    pub entries: Vec<ConnectionRecord>,
     pub dropped: u64,
     /// Present while this node is the primary. Its indices are those of the shard's settings.
     pub stats: Option<Arc<StatsTable>>,
@@ -60,13 +60,13 @@ impl Ending {
     }
 }
 
-impl EndLog {
-    pub fn new() -> EndLog {
+impl ConnectionLog {
+    pub fn new() -> ConnectionLog {
         let entries = Vec::with_capacity(CAPACITY);
-        EndLog { entries, dropped: 0, stats: None, pauses: Pauses::default() }
+        ConnectionLog { entries, dropped: 0, stats: None, pauses: Pauses::default() }
     }
 
-    pub fn push(&mut self, record: ConnectionEnd) {
+    pub fn push(&mut self, record: ConnectionRecord) {
         if self.entries.len() < CAPACITY {
             self.entries.push(record);
         } else {
@@ -76,7 +76,7 @@ impl EndLog {
 
     #[cold]
     pub fn refuse(&mut self, flow: &Flow, service: u16, rejection: Rejection) {
-        self.push(ConnectionEnd::new(Stage::Refused(rejection), *flow, service));
+        self.push(ConnectionRecord::new(Stage::Refused(rejection), *flow, service));
     }
 
     #[inline]

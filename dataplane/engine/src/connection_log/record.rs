@@ -46,7 +46,7 @@ impl PathQuality {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ConnectionEnd {
+pub struct ConnectionRecord {
     pub stage: Stage,
     /// The local and remote endpoints. The remote endpoint is the client or a downstream proxy.
     pub flow: Flow,
@@ -87,10 +87,10 @@ pub struct ConnectionEnd {
     pub tls_failure: Option<TlsFailure>,
 }
 
-impl ConnectionEnd {
+impl ConnectionRecord {
     #[must_use]
-    pub fn new(stage: Stage, flow: Flow, service: u16) -> ConnectionEnd {
-        ConnectionEnd {
+    pub fn new(stage: Stage, flow: Flow, service: u16) -> ConnectionRecord {
+        ConnectionRecord {
             stage,
             flow,
             service,

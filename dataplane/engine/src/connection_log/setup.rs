@@ -1,6 +1,6 @@
 //! How a client got its backend. No decision depends on it, but it is replicated for the next primary's log.
 
-use super::ConnectionEnd;
+use super::ConnectionRecord;
 use crate::snapshot::{Reader, Snapshot, SnapshotError, Writer};
 
 /// The default describes a client whose first backend accepted it at once. Snapshots omit those.
@@ -48,7 +48,7 @@ impl Setup {
     }
 
     /// Adds the times and attempts to an entry that already has its duration and its backend's flow.
-    pub fn describe(&self, record: &mut ConnectionEnd) {
+    pub fn describe(&self, record: &mut ConnectionRecord) {
         let has_tried = record.backend_flow.is_some() || record.backend.is_some();
         record.attempts = u32::from(self.retries) + u32::from(has_tried);
         record.queue_ms = self.queue_ms;

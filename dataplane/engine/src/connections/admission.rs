@@ -30,7 +30,7 @@ impl Connections<'_> {
     ) -> Result<(), Rejected> {
         let client = flow.remote.addr;
         if !self.config.accepts(service.into(), client) {
-            self.end_log.refuse(flow, service, Rejection::Denied);
+            self.log.refuse(flow, service, Rejection::Denied);
             return Err(Rejected);
         }
         let Some(refusal) = refusal.or_else(|| {
@@ -40,7 +40,7 @@ impl Connections<'_> {
             return Ok(());
         };
         self.usage.count_refusal(service, refusal);
-        self.end_log.refuse(flow, service, Rejection::Limit(refusal));
+        self.log.refuse(flow, service, Rejection::Limit(refusal));
         Err(Rejected)
     }
 }

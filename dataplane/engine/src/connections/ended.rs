@@ -1,7 +1,7 @@
 //! How a connection that terminates in the shard has ended.
 
 use super::Connections;
-use crate::connection_log::{ConnectionEnd, Ending, PathQuality, Stage};
+use crate::connection_log::{ConnectionRecord, Ending, PathQuality, Stage};
 use crate::service::relay::EndReason;
 use crate::settings::Settings;
 use crate::tcp::State;
@@ -27,7 +27,7 @@ impl Connections<'_> {
     #[inline]
     pub fn log_end(&mut self, id: u32) {
         if let Some(record) = self.ending(id).and_then(|ending| self.describe_end(id, ending)) {
-            self.end_log.push(record);
+            self.log.push(record);
         }
     }
 
@@ -46,13 +46,13 @@ impl Connections<'_> {
 
     /// Returns the entry for the end of a connection, or `None` if that is not logged.
     #[inline]
-    pub fn describe_end(&self, id: u32, ending: Ending) -> Option<ConnectionEnd> {
+    pub fn describe_end(&self, id: u32, ending: Ending) -> Option<ConnectionRecord> {
         let tcb = self.slots.tcb(id)?;
         let clients = &self.config.services[usize::from(tcb.service)].clients;
         if !ending.is_logged(clients) {
             return None;
         }
-        Some(ConnectionEnd {
+        Some(ConnectionRecord {
             reason: ending.reason,
             is_idle: tcb.has(TcbFlags::IDLE) && ending.reason == EndReason::Limit,
             is_requested: ending.is_requested(clients),
@@ -62,17 +62,17 @@ impl Connections<'_> {
 
     /// Returns an entry with the facts of a client's own connection.
     #[inline(never)]
-    pub fn describe(&self, id: u32, stage: Stage) -> Option<ConnectionEnd> {
+    pub fn describe(&self, id: u32, stage: Stage) -> Option<ConnectionRecord> {
         let tcb = self.slots.tcb(id)?;
         let session = self.shared.tls.get(id);
-        Some(ConnectionEnd {
+        Some(ConnectionRecord {
             bytes_in: tcb.bytes_in,
             bytes_out: tcb.bytes_out,
-            lasted_us: self.end_log.pauses.real_us(tcb.opened_at, self.now),
+            lasted_us: self.log.pauses.real_us(tcb.opened_at, self.now),
             client_path: Some(PathQuality::of(tcb)).filter(|path| path.rtt_us > 0),
             tls_failure: session.and_then(|session| session.failure),
             tls_version: session.and_then(|session| Some(session.details.as_ref()?.version)),
-            ..ConnectionEnd::new(stage, tcb.flow, self.files.current_version(tcb.service))
+            ..ConnectionRecord::new(stage, tcb.flow, self.files.current_version(tcb.service))
         })
     }
 }

@@ -10,7 +10,7 @@ mod slots;
 pub(crate) mod slow_readers;
 mod usage;
 
-pub(crate) use crate::connection_log::EndLog;
+pub(crate) use crate::connection_log::ConnectionLog;
 pub(crate) use admission::{Rejected, refusal};
 pub(crate) use deferred::save_deferred;
 pub use ended::End;
@@ -43,7 +43,7 @@ pub(crate) struct Connections<'a> {
     pub scheduler: &'a mut Scheduler,
     pub usage: &'a mut Usage,
     pub group: &'a mut Group,
-    pub end_log: &'a mut EndLog,
+    pub log: &'a mut ConnectionLog,
 }
 
 /// Borrows [`Connections`] from fields with the same names. Unlike a method, this leaves the other fields usable.
@@ -58,7 +58,7 @@ macro_rules! connections {
             scheduler: &mut $owner.scheduler,
             usage: &mut $owner.usage,
             group: &mut $owner.group,
-            end_log: &mut $owner.end_log,
+            log: &mut $owner.log,
         }
     };
 }

@@ -2,7 +2,7 @@
 
 use super::{Account, ForwardChange, ForwardContext, Forwarded, REMOVED};
 use crate::addr::Flow;
-use crate::connection_log::{ConnectionEnd, Ending, Stage};
+use crate::connection_log::{ConnectionRecord, Ending, Stage};
 use crate::service::relay::EndReason;
 use crate::settings::Clients;
 use crate::time::Instant;
@@ -18,8 +18,8 @@ impl ForwardContext<'_> {
     #[cold]
     pub(super) fn log_unserved(&mut self, client: &Flow, service: u16, reason: EndReason) {
         let is_requested = self.base.config.services[usize::from(service)].clients.log;
-        let record = ConnectionEnd::new(Stage::Ended, *client, service);
-        self.base.end_log.push(ConnectionEnd { reason, is_requested, ..record });
+        let record = ConnectionRecord::new(Stage::Ended, *client, service);
+        self.base.log.push(ConnectionRecord { reason, is_requested, ..record });
     }
 
     /// Logs a connection that has just been established, if its service requests that.
@@ -28,7 +28,7 @@ impl ForwardContext<'_> {
         let Some(connection) = self.table.get(id) else { return };
         if self.clients_of(connection).is_some_and(|clients| clients.log_starts) {
             let record = self.describe(id, connection, Stage::Opened);
-            self.base.end_log.push(ConnectionEnd { is_requested: true, ..record });
+            self.base.log.push(ConnectionRecord { is_requested: true, ..record });
         }
     }
 
@@ -45,7 +45,7 @@ impl ForwardContext<'_> {
         let is_idle = reason == EndReason::Limit;
 
         if !old.half_open
-            && let Some(stats) = self.base.end_log.backend(old.pool.into(), old.index)
+            && let Some(stats) = self.base.log.backend(old.pool.into(), old.index)
         {
             stats.record_end(reason, is_idle, sum.bytes_out > 0);
         }
@@ -55,24 +55,24 @@ impl ForwardContext<'_> {
         if let Some(clients) = self.clients_of(old).filter(|clients| ending.is_logged(clients)) {
             let is_requested = ending.is_requested(clients);
             let record = self.describe(id, old, Stage::Ended);
-            self.base.end_log.push(ConnectionEnd { reason, is_idle, is_requested, ..record });
+            self.base.log.push(ConnectionRecord { reason, is_idle, is_requested, ..record });
         }
     }
 
     #[inline(never)]
-    fn describe(&self, id: u32, connection: &Forwarded, stage: Stage) -> ConnectionEnd {
+    fn describe(&self, id: u32, connection: &Forwarded, stage: Stage) -> ConnectionRecord {
         let Account { opened_us, waited_ms, sum, active_at, setup } = self.table.account(id);
         let ended_at = if connection.closed { active_at } else { self.base.now };
         let service = self.base.files.current_version(connection.service);
-        let mut record = ConnectionEnd {
+        let mut record = ConnectionRecord {
             behind: self.table.client_behind(connection),
             backend: Some((connection.pool, connection.index)).filter(|(_, at)| *at != REMOVED),
             backend_flow: Some(connection.backend),
             bytes_in: sum.bytes_in,
             bytes_out: sum.bytes_out,
-            lasted_us: self.base.end_log.pauses.real_us(Instant::from_micros(opened_us), ended_at),
+            lasted_us: self.base.log.pauses.real_us(Instant::from_micros(opened_us), ended_at),
             waited_ms,
-            ..ConnectionEnd::new(stage, connection.client, service)
+            ..ConnectionRecord::new(stage, connection.client, service)
         };
         setup.describe(&mut record);
 

@@ -30,7 +30,7 @@ pub use replay::{BackendMark, Coverage, Protection, ReplayCause, Staleness, Stan
 pub(crate) use selection::Applicant;
 
 use crate::addr::{Endpoint, Flow};
-use crate::connections::{Connections, EndLog, List, Scheduler, Slots, Usage, connections};
+use crate::connections::{ConnectionLog, Connections, List, Scheduler, Slots, Usage, connections};
 use crate::forwarded::ForwardTable;
 use crate::group::Group;
 use crate::pool::Pool;
@@ -73,7 +73,7 @@ pub(crate) struct RelayContext<'a> {
     scheduler: &'a mut Scheduler,
     usage: &'a mut Usage,
     group: &'a mut Group,
-    end_log: &'a mut EndLog,
+    log: &'a mut ConnectionLog,
 }
 
 impl Relays {
@@ -96,7 +96,7 @@ impl Relays {
         forwarded: &'a ForwardTable,
         index: u16,
     ) -> RelayContext<'a> {
-        let Connections { now, config, files, shared, slots, scheduler, usage, group, end_log } =
+        let Connections { now, config, files, shared, slots, scheduler, usage, group, log } =
             connections;
         let Relays { clients, replays, details } = self;
         RelayContext {
@@ -114,7 +114,7 @@ impl Relays {
             scheduler,
             usage,
             group,
-            end_log,
+            log,
         }
     }
 

@@ -3,7 +3,7 @@
 use super::opening::age_ms;
 use super::{RelayContext, Relays};
 use crate::addr::Flow;
-use crate::connection_log::{ConnectionEnd, Ending, PathQuality, Setup, Stage};
+use crate::connection_log::{ConnectionRecord, Ending, PathQuality, Setup, Stage};
 use crate::connections::{Slots, connections};
 use crate::service::relay::{EndReason, Phase, Relay, Side};
 use crate::settings::Settings;
@@ -74,7 +74,7 @@ impl RelayContext<'_> {
     /// Records that a backend refused a connection or did not respond.
     pub fn record_failure(&mut self, pool: usize, backend: u16) {
         self.pools[pool].refused(backend, self.now);
-        if let Some(stats) = &self.end_log.stats {
+        if let Some(stats) = &self.log.stats {
             stats.record_failure(pool, backend);
         }
     }
@@ -83,7 +83,7 @@ impl RelayContext<'_> {
     #[inline]
     pub fn record_success(&mut self, pool: usize, backend: u16) {
         self.pools[pool].taken(backend);
-        if let Some(stats) = self.end_log.backend(pool, backend) {
+        if let Some(stats) = self.log.backend(pool, backend) {
             stats.record_accepted();
         }
     }
@@ -116,7 +116,7 @@ impl RelayContext<'_> {
     pub(super) fn note_connected(&mut self, leg: u32) -> Option<u32> {
         let time_us = self.now.since_us(self.slots.tcb(leg)?.opened_at);
         let (pool, backend) = self.slots.backend_of(leg, leg)?;
-        if let Some(stats) = self.end_log.backend(pool, backend) {
+        if let Some(stats) = self.log.backend(pool, backend) {
             stats.record_connect_time(time_us);
         }
 
@@ -135,7 +135,7 @@ impl RelayContext<'_> {
 
         let path = PathQuality::of(tcb);
         let before = std::mem::replace(&mut self.details.entry(leg).path, path);
-        if let Some(stats) = self.end_log.backend(pool, backend).filter(|_| !is_baseline) {
+        if let Some(stats) = self.log.backend(pool, backend).filter(|_| !is_baseline) {
             let new = path.retransmissions.saturating_sub(before.retransmissions);
             stats.record_retransmissions(new);
             if path.rtt_us > 0 && self.now.since_us(tcb.progress_at) < FRESH_RTT_US {
@@ -156,7 +156,7 @@ impl RelayContext<'_> {
             && self.replays.waited_ms(id).is_none()
             && let Some(record) = connections!(self).describe(id, Stage::Opened)
         {
-            self.log(id, &relay, ConnectionEnd { is_requested, ..record });
+            self.complete_and_log(id, &relay, ConnectionRecord { is_requested, ..record });
         }
     }
 
@@ -172,19 +172,19 @@ impl RelayContext<'_> {
         let ending = Ending { reason, was_waiting, ..ending };
 
         if let Some((pool, backend)) = relay.pool().zip(relay.backend)
-            && let Some(stats) = self.end_log.backend(pool, backend)
+            && let Some(stats) = self.log.backend(pool, backend)
             && !self.details.setup(id).is_connecting
         {
             let is_idle = tcb.has(TcbFlags::IDLE) && reason == EndReason::Limit;
             stats.record_end(reason, is_idle, tcb.bytes_out > 0);
         }
         if let Some(record) = connections!(self).describe_end(id, ending) {
-            self.log(id, &relay, record);
+            self.complete_and_log(id, &relay, record);
         }
     }
 
     #[inline(never)]
-    fn log(&mut self, id: u32, relay: &Relay, mut record: ConnectionEnd) {
+    fn complete_and_log(&mut self, id: u32, relay: &Relay, mut record: ConnectionRecord) {
         let Details { mut setup, backend_flow, path } = *self.details.entry(id);
         if let Some(tcb) = self.slots.tcb(id).filter(|_| relay.phase == Phase::Queued) {
             setup.leave_queue(age_ms(tcb, self.now));
@@ -199,6 +199,6 @@ impl RelayContext<'_> {
         record.replay_cause = self.replays.cause(id);
         record.protection = self.replays.standbys.protection(id);
         setup.describe(&mut record);
-        self.end_log.push(record);
+        self.log.push(record);
     }
 }

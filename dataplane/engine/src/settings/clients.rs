@@ -22,7 +22,7 @@ pub struct Clients {
     pub routes: Vec<Route>,
     /// Reset clients that match no route, instead of using the relay's default pool.
     pub routes_only: bool,
-    /// Report normal ends too through [`crate::shard::Shard::take_connection_ends`].
+    /// Report normal ends too through [`crate::shard::Shard::take_connection_log`].
     pub log: bool,
     /// Do not report connections that the client closed without any payload.
     #[serde(skip_serializing_if = "std::ops::Not::not")]

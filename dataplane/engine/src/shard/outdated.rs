@@ -105,7 +105,7 @@ impl Remembered {
             forwarding: shard.forwarding,
             sticky,
             spent_cookies: shard.spent_cookies,
-            pauses: shard.end_log.pauses,
+            pauses: shard.log.pauses,
             lost,
         }
     }
@@ -140,7 +140,7 @@ impl Remembered {
             ..Shard::new(self.index, self.config, content)
         };
         shard.group.sticky = self.sticky;
-        shard.end_log.pauses = self.pauses;
+        shard.log.pauses = self.pauses;
         common.apply_to(&mut shard);
 
         let mut lost = self.lost;

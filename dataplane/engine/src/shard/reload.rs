@@ -66,7 +66,7 @@ impl Shard {
         let NewSettings { config, content, .. } = new;
         let is_unchecked = &unchecked::reader(config, new.unchecked);
         self.awaits_settings = false;
-        self.end_log.stats = None;
+        self.log.stats = None;
         let used = self.used_backends();
 
         // The rest of the reload matches pools by name.

@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use super::Shard;
 use crate::backend_stats::StatsTable;
-use crate::connection_log::ConnectionEnd;
+use crate::connection_log::ConnectionRecord;
 
 impl Shard {
     /// Sets the table to which this shard adds. It must match the shard's settings, so a reload removes it.
     pub fn set_stats(&mut self, stats: Option<Arc<StatsTable>>) {
-        self.end_log.stats = stats;
+        self.log.stats = stats;
     }
 
     /// Adds the round-trip times and new retransmissions of the relays in some slots to the
@@ -24,19 +24,19 @@ impl Shard {
 
     /// Reports the entries of the connection log since the last call. Returns the number that were dropped.
     #[inline]
-    pub fn take_connection_ends(&mut self, mut report: impl FnMut(ConnectionEnd)) -> u64 {
-        if self.end_log.entries.is_empty() {
+    pub fn take_connection_log(&mut self, mut report: impl FnMut(ConnectionRecord)) -> u64 {
+        if self.log.entries.is_empty() {
             return 0;
         }
 
-        for &(mut record) in &self.end_log.entries {
+        for &(mut record) in &self.log.entries {
             let removed = record.backend.and_then(|indices| self.pools().removed_backend(indices));
             if let Some(removed) = removed {
                 record.label_removed(removed.pool_name, &removed.config.name);
             }
             report(record);
         }
-        self.end_log.entries.clear();
-        std::mem::take(&mut self.end_log.dropped)
+        self.log.entries.clear();
+        std::mem::take(&mut self.log.dropped)
     }
 }

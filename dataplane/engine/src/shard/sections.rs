@@ -118,7 +118,7 @@ impl Shard {
         save_section(OFFERS, out, |out| self.slots.save_offers(out));
         save_section(RELAYED_SETUPS, out, |out| self.relays.save_setups(out));
         save_section(FORWARDED_SETUPS, out, |out| self.forwarding.save_setups(out));
-        save_section(PAUSES, out, |out| self.end_log.pauses.save(out));
+        save_section(PAUSES, out, |out| self.log.pauses.save(out));
         save_section(SLOW_READERS, out, |out| self.scheduler.save_slow_readers(out));
         save_section(FIXED_BUFFERS, out, |out| save_fixed_buffers(&self.config, out));
         if let Some(at) = self.shared.frame_loss_at {
@@ -171,7 +171,7 @@ impl Shard {
                 OFFERS => self.slots.restore_offers(&mut Reader::new(body))?,
                 RELAYED_SETUPS => self.relays.restore_setups(&self.slots, body)?,
                 FORWARDED_SETUPS => self.forwarding.restore_setups(body)?,
-                PAUSES => self.end_log.pauses.restore(&mut Reader::new(body))?,
+                PAUSES => self.log.pauses.restore(&mut Reader::new(body))?,
                 FIXED_BUFFERS => {
                     restore_fixed_buffers(Arc::make_mut(&mut self.config), &mut Reader::new(body))?
                 }

@@ -38,6 +38,6 @@ impl Shard {
 
     /// Records that shard time has skipped `pause_us` at `now`, for the durations in the connection log.
     pub fn record_pause(&mut self, now: Instant, pause_us: u64) {
-        self.end_log.pauses.add(self.now.max(now), pause_us);
+        self.log.pauses.add(self.now.max(now), pause_us);
     }
 }

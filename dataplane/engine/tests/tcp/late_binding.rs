@@ -311,7 +311,7 @@ fn client_behind_the_proxy_is_limited_and_logged_after_a_restore() {
 
     node.apply_change(0, ForwardChange::Ended);
     let mut ends = Vec::new();
-    node.shard.take_connection_ends(|end| ends.push((end.behind.unwrap().to_string(), end.reason)));
+    node.shard.take_connection_log(|end| ends.push((end.behind.unwrap().to_string(), end.reason)));
     let behind = || "192.0.2.7:5000".to_owned();
     assert_eq!(ends, [(behind(), EndReason::Limit), (behind(), EndReason::Unknown)]);
     assert_eq!((node.usage(), node.shard.forwarded().late_bound_count()), ((0, 0), 0));

@@ -99,7 +99,7 @@ fn logged_reasons(
     close(&mut peer, 1 + payload.len() as i64);
     peer.wait(20_000_000);
     let mut reasons = Vec::new();
-    assert_eq!(peer.shard.take_connection_ends(|ended| reasons.push(ended.reason.name())), 0);
+    assert_eq!(peer.shard.take_connection_log(|ended| reasons.push(ended.reason.name())), 0);
     reasons
 }
 

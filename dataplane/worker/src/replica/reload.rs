@@ -102,7 +102,7 @@ impl Reload {
             let had_clients = stepper.shards.slots[index].shard.pools().has_sticky_clients();
             let on_backups = pools_on_backups(&stepper.shards.slots[index].shard, settings);
             // The entries of the connection log have the old indices.
-            stepper.shards.emit_ended(io);
+            stepper.shards.emit_connection_log(io);
             if !stepper.log_and_step(index, now, settings.as_input(&unchecked), io) {
                 return false;
             }

@@ -4,7 +4,7 @@ use contract::Role;
 use engine::addr::Endpoint;
 use engine::seq::SeqNumber;
 use engine::settings::{Keepalive, SettingsBuilder};
-use engine::shard::{BackendChange, BackendUpdate, ConnectionEnd};
+use engine::shard::{BackendChange, BackendUpdate, ConnectionRecord};
 use engine::tcp::State;
 use engine::wire::tcp::Flags;
 use engine::wire::{checksum, ipv4};
@@ -58,8 +58,8 @@ fn to_backend(world: &mut World, node: usize) -> u64 {
 }
 
 /// Returns the ended connection that `node` has logged, and asserts that there is exactly one.
-fn only_ended(world: &World, node: usize) -> ConnectionEnd {
-    let ends: Vec<ConnectionEnd> = world.nodes[node].ended.try_iter().collect();
+fn only_ended(world: &World, node: usize) -> ConnectionRecord {
+    let ends: Vec<ConnectionRecord> = world.nodes[node].ended.try_iter().collect();
     assert_eq!(ends.len(), 1, "{ends:?}");
     ends[0]
 }

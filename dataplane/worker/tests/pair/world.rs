@@ -10,7 +10,7 @@ use controlplane::{
 use crossbeam::channel::{Receiver, Sender};
 use engine::addr::{Addr, Endpoint};
 use engine::settings::{PoolSettings, ServiceKind, ServiceSettings, SettingsBuilder, StreamLength};
-use engine::shard::ConnectionEnd;
+use engine::shard::ConnectionRecord;
 use engine::wire::ethernet::{ETHERTYPE_IPV4, Mac};
 use hw_profiles::{Idle, IdleStrategy};
 use replication::Protection;
@@ -45,7 +45,7 @@ pub struct Node {
     pub queries: Vec<WakingSender<Query>>,
     pub events: Receiver<worker::events::Stamped>,
     /// Records of ended connections, for the connection log.
-    pub ended: Receiver<ConnectionEnd>,
+    pub ended: Receiver<ConnectionRecord>,
     pub frame_loss: worker::FrameLoss,
     lan: Wire,
     /// One wire per replication link.

@@ -100,7 +100,7 @@ impl<'a> ForwardedRef<'a> {
     pub fn record_syn_ack(&self, now: Instant) -> bool {
         let account = self.shard.forwarding.account(self.id);
         let time_us = account.setup.attempt_us(now.as_micros().saturating_sub(account.opened_us));
-        if let Some(stats) = self.shard.end_log.backend(self.pool.into(), self.index) {
+        if let Some(stats) = self.shard.log.backend(self.pool.into(), self.index) {
             stats.record_connect_time(time_us);
         }
         time_us >= 1000

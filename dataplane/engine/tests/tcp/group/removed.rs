@@ -108,8 +108,7 @@ fn backend_is_counted_disabled_logged_and_then_forgotten() {
         end_aborted(&mut rig);
         let mut logged = Vec::new();
         for shard in rig.primaries() {
-            shard
-                .take_connection_ends(|end| logged.extend(end.removed_backend().map(String::from)));
+            shard.take_connection_log(|end| logged.extend(end.removed_backend().map(String::from)));
         }
         assert_eq!(logged, ["back/a"; 2]);
 

@@ -25,7 +25,7 @@ fn modes() -> [PoolMode; 3] {
 
 fn reasons(net: &mut Net) -> Vec<&'static str> {
     let mut reasons = Vec::new();
-    net.relay.take_connection_ends(|end| reasons.push(end.reason()));
+    net.relay.take_connection_log(|end| reasons.push(end.reason()));
     reasons
 }
 

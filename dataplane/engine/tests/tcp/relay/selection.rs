@@ -216,15 +216,12 @@ fn each_connection_end_is_logged_with_reason() {
     net.begin(exchange);
     net.run(1_000_000);
     let mut ends = Vec::new();
-    assert_eq!(net.relay.take_connection_ends(|ended| ends.push(ended)), 0);
+    assert_eq!(net.relay.take_connection_log(|ended| ends.push(ended)), 0);
     let reasons: Vec<_> = ends.iter().map(|ended| ended.reason.name()).collect();
     let expected = ["client_closed", "server_closed", "server_reset", "client_reset", "no_backend"];
     assert_eq!(reasons, expected);
     assert_eq!((ends[0].bytes_in, ends[0].bytes_out), (100_008, 50_000));
     assert!((2..10).contains(&ends[0].waited_ms) && ends[0].lasted_us > 4_000, "{:?}", ends[0]);
     assert!(ends.iter().all(|ended| ended.backend.is_some_and(|(pool, _)| pool == 0)));
-    assert_eq!(
-        net.relay.take_connection_ends(|_| panic!("a connection end was reported twice")),
-        0
-    );
+    assert_eq!(net.relay.take_connection_log(|_| panic!("a connection end was reported twice")), 0);
 }

@@ -122,7 +122,7 @@ fn rst_is_logged_as_a_close_only_after_a_close_notify() {
         let is_reset = std::cell::Cell::new(None);
         rig.net.input(|shard, _, _| {
             _ = shard
-                .take_connection_ends(|it| is_reset.set(Some(it.reason == EndReason::ClientReset)))
+                .take_connection_log(|it| is_reset.set(Some(it.reason == EndReason::ClientReset)))
         });
         assert_eq!(is_reset.get(), Some(!notifies));
     }

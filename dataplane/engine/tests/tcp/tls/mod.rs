@@ -104,7 +104,7 @@ fn failed_handshakes_are_counted_and_logged_by_reason() {
         );
         let logged = std::cell::Cell::new(None);
         rig.net.input(|shard, _, _| {
-            shard.take_connection_ends(|record| logged.set(Some(record.tls_failure)));
+            shard.take_connection_log(|record| logged.set(Some(record.tls_failure)));
         });
         assert_eq!(logged.get(), Some(failure));
         assert_eq!(rig.finish(), failure.map(|failure| (failure.name(), 1)).into_iter().collect());

@@ -100,7 +100,7 @@ impl<N: Nic> Replica<N> {
             slot.shard.membership().set_ledger_clock(now, Instant::from_micros(now_us));
             slot.last_sent.begin();
             // The previous primary has already logged these ended connections.
-            slot.shard.take_connection_ends(|_| ());
+            slot.shard.take_connection_log(|_| ());
             let has_settings = slot.settings == shards.known.current;
             slot.shard.set_stats(has_settings.then(|| Arc::clone(&config.checks.stats)));
             // No segments are lost in a switchover, so no kick is needed.

@@ -46,7 +46,7 @@ impl<N: Nic> Stepper<N> {
     #[inline(never)]
     fn handle_paced(&mut self, now_us: u64, io: &mut Io<N>) -> bool {
         io.limits.pacer.resume_later(now_us);
-        let is_overloaded = !io.ports.lan_idle || io.events.has_many_ends();
+        let is_overloaded = !io.ports.lan_idle || io.events.has_log_backlog();
         let factor = if is_overloaded { OVERLOAD_FACTOR } else { 1 };
 
         for _ in 0..NOTICES_PER_ITERATION {

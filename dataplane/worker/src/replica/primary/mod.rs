@@ -111,7 +111,7 @@ impl<N: Nic> Replica<N> {
         if checks_time {
             self.stepper.update_replicated_time();
         }
-        self.stepper.shards.emit_ended(io);
+        self.stepper.shards.emit_connection_log(io);
         busy || is_saving || self.decisions.is_due() || self.has_observation()
     }
 

@@ -8,7 +8,7 @@
 
 use contract::hop_tags;
 use engine::guard::{Guard, MAX_REPLY_LEN, Verdict};
-use engine::shard::{ConnectionEnd, NO_SLOT, Rejection, Shard, Stage};
+use engine::shard::{ConnectionRecord, NO_SLOT, Rejection, Shard, Stage};
 use engine::time::Instant;
 use engine::wire::ethernet::Mac;
 use engine::wire::segment::{self, Segment};
@@ -134,7 +134,7 @@ impl<N: Nic> Screen<'_, N> {
     fn log_rejection(&mut self, segment: &Segment<'_>, service: u16, rejection: Rejection) {
         let Io { limits, events, counters, .. } = self.io;
         let is_logged = limits.refusals.allows(self.now_us)
-            && events.emit_end(ConnectionEnd::new(
+            && events.emit_connection(ConnectionRecord::new(
                 Stage::Refused(rejection),
                 segment.flow,
                 service,

@@ -11,7 +11,7 @@ use engine::settings::{
     PoolMode, PoolSettings, ProxyHeader, ServiceKind, ServiceSettings, SettingsBuilder,
 };
 use engine::shard::{
-    BackendChange, BackendUpdate, Client, ConnectionEnd, ConnectionId, End, Shard,
+    BackendChange, BackendUpdate, Client, ConnectionId, ConnectionRecord, End, Shard,
 };
 use engine::time::Instant;
 use engine::wire::ethernet::{ETHERTYPE_IPV4, Header};
@@ -248,7 +248,7 @@ impl Rig {
     }
 
     /// Returns the ended connections that either node has logged since the last call.
-    pub fn ended_connections(&self) -> Vec<ConnectionEnd> {
+    pub fn ended_connections(&self) -> Vec<ConnectionRecord> {
         self.world.nodes.iter().flat_map(|node| node.ended.try_iter()).collect()
     }
 

@@ -234,7 +234,7 @@ impl Scenario {
         let memory = self.relay().memory();
         assert_eq!((memory.connections, memory.pool_used), (0, 0));
         let mut coverage = None;
-        self.net.shards[0].take_connection_ends(|ended| coverage = ended.coverage);
+        self.net.shards[0].take_connection_log(|ended| coverage = ended.coverage);
         coverage
     }
 }
