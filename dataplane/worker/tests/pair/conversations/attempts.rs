@@ -178,7 +178,9 @@ fn log_has_the_attempts_the_connect_time_and_the_duration_after_a_failover() {
 
         let end = rig.ended_connections()[0];
         assert_eq!((end.attempts, end.queue_ms), (2, 0), "{end:?}");
-        assert!(end.connect_ms.is_some_and(|ms| ms.abs_diff(1_000) < 20), "{end:?}");
+        // A forwarded client retransmits earlier, because its timer has run since the first attempt.
+        let connect_ms = if mode == PoolMode::Relay { 1_000 } else { 750 };
+        assert!(end.connect_ms.is_some_and(|ms| ms.abs_diff(connect_ms) < 20), "{end:?}");
         assert!(end.lasted_us.abs_diff(lasted_us) < 20_000, "{lasted_us} {end:?}");
     }
 }
