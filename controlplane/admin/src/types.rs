@@ -332,6 +332,12 @@ pub struct BackendTraffic {
 }
 
 impl BackendTraffic {
+    /// Returns whether a relay has measured the path to the backend.
+    #[must_use]
+    pub fn has_relayed(&self) -> bool {
+        self.rtt_samples > 0 || self.retransmissions > 0
+    }
+
     #[must_use]
     pub fn connects(&self) -> u64 {
         self.connect_us.iter().map(|bucket| bucket.count).sum()

@@ -169,3 +169,16 @@ fn relays_of_every_kind_end_without_blaming_their_backends() {
         }
     }
 }
+
+#[test]
+fn client_that_waits_for_its_backend_is_refused() {
+    let silent = Service::relay("silent", 1000)
+        .pool_keys("forward = true\nconnect_timeout_ms = 60000")
+        .backend("x", "10.77.0.99:9000");
+    let lab = Lab::up().with_slow_detection().serving(silent);
+    let client = lab.spawn("client", "socat -u TCP:$VIP:1000 - 2>&1 || true");
+    wait_for("the client's SYN", 10, || !lab.rows("conns", "a").is_empty());
+
+    disconnect(&lab, "a", &["service silent"]);
+    assert!(client.wait(10).unwrap().contains("Connection refused"));
+}

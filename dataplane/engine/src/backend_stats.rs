@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
+use crate::connection_log::Ending;
 use crate::pool::MAX_FAILURES;
 use crate::service::relay::EndReason;
 use crate::settings::PoolSettings;
@@ -51,8 +52,12 @@ pub struct BackendStats {
     pub accepted: Counter,
     /// Connection attempts that were refused or timed out.
     pub failed: Counter,
-    /// Accepted connections that the backend reset or abandoned before it had sent a byte.
-    pub unserved: Counter,
+    /// Connections that the backend ended instead of responding.
+    pub dropped: Counter,
+    /// Connections whose clients gave up on a response.
+    pub ignored: Counter,
+    /// Grows whenever the backend is seen to have sent data.
+    pub responses: Counter,
     /// One count for each of [`CONNECT_BOUNDS_US`].
     pub connect_counts: [Counter; CONNECT_BOUNDS_US.len()],
     pub connect_sum_us: Counter,
@@ -100,10 +105,19 @@ impl BackendStats {
     }
 
     #[inline]
-    pub(crate) fn record_end(&self, reason: EndReason, is_idle: bool, has_responded: bool) {
-        self.ends[if is_idle { END_REASONS - 1 } else { reason as usize }].add(1);
-        if !has_responded && matches!(reason, EndReason::BackendReset | EndReason::BackendSilent) {
-            self.unserved.add(1);
+    pub(crate) fn record_response(&self) {
+        self.responses.add(1);
+    }
+
+    #[inline]
+    pub(crate) fn record_end(&self, ending: Ending, is_idle: bool) {
+        self.ends[if is_idle { END_REASONS - 1 } else { ending.reason as usize }].add(1);
+        if ending.has_response {
+            self.record_response();
+        } else if ending.is_dropped() {
+            self.dropped.add(1);
+        } else if ending.is_ignored() {
+            self.ignored.add(1);
         }
     }
 }

@@ -1,6 +1,7 @@
 //! `holdfast-perf report`, and the report files that other subcommands also write.
 
 use std::{
+    collections::HashSet,
     fs,
     path::{Path, PathBuf},
     process::ExitCode,
@@ -97,7 +98,11 @@ impl Report {
             "--compare requires a second file to compare against the first"
         );
         let mut files = Vec::new();
+        let mut seen = HashSet::new();
         for path in &args.results {
+            let is_new = seen.insert(path.canonicalize().unwrap_or_else(|_| path.clone()));
+            ensure!(is_new, "{} is listed twice, but is only one run; remove one", path.display());
+
             let name = path.display().to_string();
             let name = name.strip_suffix(".json").unwrap_or(&name).to_owned();
             files.push(File { name, runs: RunResult::read_file(path)? });

@@ -28,7 +28,6 @@ fn check_us(backend: &BackendStatus) -> Option<u64> {
 
 fn row(pool: &str, backend: &BackendStatus) -> [String; 7] {
     let traffic = backend.traffic.clone().unwrap_or_default();
-    let is_relayed = traffic.rtt_samples > 0 || traffic.retransmissions > 0;
     let duration = |time_us: Option<u64>| time_us.map_or("-".into(), text::duration_us);
     [
         format!("{pool}/{}", backend.name),
@@ -36,7 +35,7 @@ fn row(pool: &str, backend: &BackendStatus) -> [String; 7] {
         duration(traffic.connect_sum_us.checked_div(traffic.connects())),
         slow_connects(&traffic).unwrap_or("-".into()),
         duration(traffic.rtt_sum_us.checked_div(traffic.rtt_samples)),
-        text::if_known(is_relayed, text::count(traffic.retransmissions)),
+        text::if_known(traffic.has_relayed(), text::count(traffic.retransmissions)),
         ends(&traffic),
     ]
 }

@@ -17,7 +17,7 @@ use engine::settings::PoolSettings;
 use tracing::{info, warn};
 
 use super::api::EventLog;
-use verdict::{Outcomes, Verdict};
+use verdict::{Totals, Verdict};
 
 /// An entry lasts for as long as a loaded configuration has its backend.
 #[derive(Debug, Default)]
@@ -52,8 +52,14 @@ impl Registry {
         let now = Instant::now();
         self.lock().retain(|backend, Entry { stats, verdict }| {
             let Some(stats) = stats.upgrade() else { return false };
-            let (accepted, failed) = (stats.accepted.get(), stats.failed.get());
-            if verdict.update(now, Outcomes { accepted, failed, unserved: stats.unserved.get() }) {
+            let totals = Totals {
+                accepted: stats.accepted.get(),
+                failed: stats.failed.get(),
+                dropped: stats.dropped.get(),
+                ignored: stats.ignored.get(),
+                responses: stats.responses.get(),
+            };
+            if verdict.update(now, totals) {
                 log_change(backend, verdict.problem(), events);
             }
             true
@@ -78,8 +84,8 @@ impl Registry {
 fn log_change(backend: &str, problem: Option<&str>, events: &EventLog) {
     if let Some(problem) = problem {
         let text = format!(
-            "{backend} is failing real clients: it {problem}; check its service port, and that it \
-             accepts connections from the VIP"
+            "{backend} is failing real clients: it {problem}; check the application on its \
+             service port, and that it accepts connections from the VIP"
         );
         warn!(event = "backend_failing", backend, "{text}");
         events.push(None, Severity::Warning, "backend_failing", text);

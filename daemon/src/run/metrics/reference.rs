@@ -32,7 +32,7 @@ pub fn all_metrics() -> String {
     let backend = &mut status.pools[0].backends[0];
     backend.health = Some(admin::BackendHealth { duration_us: Some(0), ..Default::default() });
     let ends = named("", [("client_closed", 0)]);
-    backend.traffic = Some(admin::BackendTraffic { ends, ..Default::default() });
+    backend.traffic = Some(admin::BackendTraffic { ends, rtt_samples: 1, ..Default::default() });
     status.pools[0].standby = Some(admin::StandbyStatus { causes, ..Default::default() });
     let (failures, certificates) = (named("", [("timeout", 0)]), vec![Default::default()]);
     let client_trust = vec![Default::default()];

@@ -18,6 +18,8 @@ pub(crate) use pauses::Pauses;
 
 /// Maximum number of buffered entries. Further entries are dropped and counted.
 const CAPACITY: usize = 1024;
+/// An end within this time cannot be a timeout.
+const PROMPT_US: u64 = 1_000_000;
 
 #[derive(Debug)]
 pub(crate) struct ConnectionLog {
@@ -33,7 +35,9 @@ pub(crate) struct ConnectionLog {
 #[derive(Clone, Copy)]
 pub(crate) struct Ending {
     pub reason: EndReason,
-    pub has_payload: bool,
+    pub has_request: bool,
+    pub has_response: bool,
+    pub lasted_us: u64,
     pub has_tls_failure: bool,
     /// Whether the client gave up while it was waiting for a backend.
     pub was_waiting: bool,
@@ -44,7 +48,30 @@ impl Ending {
     #[inline]
     fn is_probe(self) -> bool {
         use EndReason::{ClientClosed, ClientReset, Closed};
-        !self.has_payload && matches!(self.reason, Closed | ClientClosed | ClientReset)
+        !self.has_request
+            && !self.has_response
+            && matches!(self.reason, Closed | ClientClosed | ClientReset)
+    }
+
+    /// Returns whether the backend has ended the connection instead of responding. One that only
+    /// receives data may close it later, when it is idle.
+    #[inline]
+    pub fn is_dropped(self) -> bool {
+        !self.has_response
+            && match self.reason {
+                EndReason::BackendClosed => self.lasted_us < PROMPT_US,
+                reason => matches!(reason, EndReason::BackendReset | EndReason::BackendSilent),
+            }
+    }
+
+    /// Returns whether the client has sent data, and then has given up or timed out without a response.
+    #[inline]
+    pub fn is_ignored(self) -> bool {
+        use EndReason::{ClientClosed, ClientReset, Limit};
+        !self.has_response
+            && self.has_request
+            && self.lasted_us >= PROMPT_US
+            && matches!(self.reason, ClientClosed | ClientReset | Limit)
     }
 
     #[inline]
@@ -56,6 +83,7 @@ impl Ending {
     pub fn is_logged(self, clients: &Clients) -> bool {
         self.is_requested(clients)
             || self.was_waiting
+            || self.is_dropped()
             || (self.reason.is_fault() || self.has_tls_failure) && !self.is_probe()
     }
 }

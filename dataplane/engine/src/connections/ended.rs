@@ -38,7 +38,9 @@ impl Connections<'_> {
         let tcb = self.slots.tcb(id).filter(is_client)?;
         Some(Ending {
             reason: close_reason(tcb, self.now, self.config),
-            has_payload: tcb.bytes_in > 0 || tcb.bytes_out > 0,
+            has_request: tcb.bytes_in > 0,
+            has_response: tcb.bytes_out > 0,
+            lasted_us: self.now.since_us(tcb.opened_at),
             has_tls_failure: self.shared.tls.get(id).is_some_and(|tls| tls.failure.is_some()),
             was_waiting: false,
         })
@@ -108,6 +110,8 @@ pub(crate) fn close_reason(tcb: &Tcb, now: Instant, config: &Settings) -> EndRea
         _ if tcb.has(TcbFlags::DISCONNECTED) => EndReason::Disconnected,
         _ if tcb.has(TcbFlags::IDLE) => EndReason::Limit,
         Some(End::Reset) if has_closed && tcb.send.is_empty() => EndReason::Closed,
+        // Once our own RST has been sent, only the timers show who has given up.
+        Some(End::Reset) if timed_out(tcb, now, config) => EndReason::ClientSilent,
         Some(End::Reset | End::Refused) => EndReason::ClientReset,
         Some(End::TimedOut) => EndReason::ClientSilent,
         Some(End::Aborted) => EndReason::Limit,

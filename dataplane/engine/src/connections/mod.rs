@@ -24,6 +24,7 @@ pub(crate) use usage::{Usage, source_id};
 use crate::addr::Flow;
 use crate::group::Group;
 use crate::retired::Files;
+use crate::service::relay::EndReason;
 use crate::service::{ByteStream, ServiceState};
 use crate::settings::Settings;
 use crate::snapshot::{Reader, SnapshotError};
@@ -213,7 +214,10 @@ impl Connections<'_> {
             self.shared.work.charge(crate::work::CONNECTION);
 
             // An evicted connection frees its buffers later in the step, which may spare the next one.
-            if self.shared.work.is_spent() || self.shared.counters.silent_evictions != evictions {
+            if self.shared.counters.silent_evictions != evictions {
+                return self.slots.set_end_reason(id, EndReason::Limit);
+            }
+            if self.shared.work.is_spent() {
                 return;
             }
         }

@@ -101,6 +101,14 @@ impl ForwardContext<'_> {
                 acked,
                 reason: sum.reason.or(reason),
             };
+
+            // The end of a connection counts by itself.
+            if bytes_out > 0
+                && reason == EndReason::Unknown
+                && let Some(stats) = self.base.log.backend(pool.into(), index)
+            {
+                stats.record_response();
+            }
             let pool = self.pools.get_mut(usize::from(pool));
             if let Some(backend) = pool.and_then(|pool| pool.backend(index)) {
                 backend.bytes_to = backend.bytes_to.saturating_add(bytes_in);

@@ -34,12 +34,20 @@ impl ForwardContext<'_> {
 
     /// Reports the end of a connection, unless its client abandoned the handshake.
     pub(super) fn log_end(&mut self, id: u32, old: &Forwarded, change: ForwardChange) {
-        let sum = self.table.account_mut(id).sum;
+        let Account { sum, opened_us, .. } = *self.table.account_mut(id);
         let reason = match change {
             ForwardChange::Ended | ForwardChange::Closed if old.half_open => return,
             ForwardChange::Ended | ForwardChange::Closed => sum.reason,
             ForwardChange::PortInUse => EndReason::NoPort,
             _ => EndReason::NoBackend,
+        };
+        let ending = Ending {
+            reason,
+            has_request: sum.bytes_in > 0,
+            has_response: sum.bytes_out > 0,
+            lasted_us: self.base.now.as_micros().saturating_sub(opened_us),
+            has_tls_failure: false,
+            was_waiting: false,
         };
         // No other limit ends a forwarded connection.
         let is_idle = reason == EndReason::Limit;
@@ -47,11 +55,9 @@ impl ForwardContext<'_> {
         if !old.half_open
             && let Some(stats) = self.base.log.backend(old.pool.into(), old.index)
         {
-            stats.record_end(reason, is_idle, sum.bytes_out > 0);
+            stats.record_end(ending, is_idle);
         }
 
-        let has_payload = sum.bytes_in > 0 || sum.bytes_out > 0;
-        let ending = Ending { reason, has_payload, has_tls_failure: false, was_waiting: false };
         if let Some(clients) = self.clients_of(old).filter(|clients| ending.is_logged(clients)) {
             let is_requested = ending.is_requested(clients);
             let record = self.describe(id, old, Stage::Ended);

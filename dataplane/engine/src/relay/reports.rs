@@ -140,6 +140,9 @@ impl RelayContext<'_> {
             stats.record_retransmissions(new);
             if path.rtt_us > 0 && self.now.since_us(tcb.progress_at) < FRESH_RTT_US {
                 stats.record_rtt(path.rtt_us);
+                if tcb.bytes_in > 0 {
+                    stats.record_response();
+                }
             }
         }
 
@@ -176,7 +179,7 @@ impl RelayContext<'_> {
             && !self.details.setup(id).is_connecting
         {
             let is_idle = tcb.has(TcbFlags::IDLE) && reason == EndReason::Limit;
-            stats.record_end(reason, is_idle, tcb.bytes_out > 0);
+            stats.record_end(ending, is_idle);
         }
         if let Some(record) = connections!(self).describe_end(id, ending) {
             self.complete_and_log(id, &relay, record);

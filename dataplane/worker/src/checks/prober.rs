@@ -57,6 +57,9 @@ pub(crate) struct Prober {
     /// Offset of the most recently used local port from `FIRST_PORT`.
     next_port: u16,
     started_us: Option<u64>,
+    last_step_us: u64,
+    /// The end of the last stall. The duration of a check that began before it is not the backend's.
+    running_since_us: u64,
     /// The earliest time at which any target is due.
     due_us: u64,
     response: Box<[u8]>,
@@ -155,6 +158,8 @@ impl Prober {
             // A backend may still have a half-open check of the previous incarnation, whose seed can be similar.
             next_port: (seed.wrapping_mul(PORT_STRIDE) % u64::from(PORTS)) as u16,
             started_us: None,
+            last_step_us: 0,
+            running_since_us: 0,
             due_us: 0,
             response: vec![0; MAX_RESPONSE_LEN].into(),
         }
@@ -244,6 +249,9 @@ impl Prober {
     pub fn step<E: Egress>(&mut self, now_us: u64, segments: &[Segment<'_>], egress: &mut E) {
         if self.started_us.is_none() {
             self.start(now_us);
+        }
+        if now_us > std::mem::replace(&mut self.last_step_us, now_us) + STALL_THRESHOLD_US {
+            self.running_since_us = now_us;
         }
         if now_us.saturating_sub(self.next_deadline_us()) > STALL_THRESHOLD_US {
             self.restart_timeouts(now_us);
@@ -546,7 +554,9 @@ impl Prober {
         let check = &self.findings.checks[target.check];
         if target.addr == self.findings.remotes[index].resolved() {
             target.health.record(now_us, result, check);
-            target.health.duration_us = Some(now_us.saturating_sub(target.began_us));
+            if target.began_us >= self.running_since_us {
+                target.health.duration_us = Some(now_us.saturating_sub(target.began_us));
+            }
             self.findings.set_state(index, target.check, &target.health);
         }
         if let Some(fast_us) = check.fast_us.filter(|_| target.health.is_changing()) {

@@ -319,3 +319,10 @@ fn bulk_detects_corruption_and_early_close() {
     assert_eq!(outcome.counts.open, 1);
     assert_eq!(error_counts(&outcome).len(), 1);
 }
+
+#[test]
+fn download_from_a_silent_target_fails() {
+    let behavior = Behavior { server: Server::Discard, ..Behavior::default() };
+    let (outcome, _) = run(behavior, Bulk::new(Direction::Down, 2, None), plan(Some(100 * MS)));
+    assert!(matches!(error_counts(&outcome)[..], [(_, 2)]), "{:?}", error_counts(&outcome));
+}

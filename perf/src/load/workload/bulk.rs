@@ -15,6 +15,8 @@ const MAX_BATCH_BYTES: u64 = 1 << 20;
 const ACK_POLL_NS: u64 = 1_000_000;
 /// Amount that each active stream contributes to the query interval.
 const ACK_POLL_NS_PER_STREAM: u64 = 50_000;
+/// A stream that has stalled for this long at the end must progress again, or else it has failed.
+const OVERDUE_NS: u64 = 1_000_000_000;
 
 /// The direction of a transfer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,6 +40,8 @@ pub struct Bulk {
     stopped: bool,
     /// Number of streams that are open and not yet complete.
     active: u64,
+    /// Number of streams for which the end of the run is waiting.
+    overdue: u64,
     next_ack_poll_ns: u64,
     /// The streams whose send buffers still had space after a batch, so that no notice will come.
     unblocked: VecDeque<Index>,
@@ -54,6 +58,7 @@ struct Stream {
     longest_stall_ns: u64,
     is_active: bool,
     is_unblocked: bool,
+    is_overdue: bool,
 }
 
 impl Bulk {
@@ -66,6 +71,7 @@ impl Bulk {
             started: false,
             stopped: false,
             active: 0,
+            overdue: 0,
             next_ack_poll_ns: 0,
             unblocked: VecDeque::with_capacity(streams as usize),
         }
@@ -125,6 +131,7 @@ impl Bulk {
         let stream = &mut self.streams[index as usize];
         let bytes = done - stream.done;
         stream.done = done;
+        self.overdue -= u64::from(std::mem::take(&mut stream.is_overdue));
         context.last_received_ns = context.now_ns;
         if self.direction != Direction::Up {
             context.meter.received(bytes);
@@ -161,6 +168,7 @@ impl Bulk {
     fn deactivate(&mut self, index: Index) {
         let stream = &mut self.streams[index as usize];
         self.active -= u64::from(stream.is_active);
+        self.overdue -= u64::from(std::mem::take(&mut stream.is_overdue));
         stream.is_active = false;
     }
 
@@ -247,18 +255,27 @@ impl Workload for Bulk {
     }
 
     fn is_waiting(&self) -> bool {
-        self.active > 0 && !self.stopped
+        if self.stopped { self.overdue > 0 } else { self.active > 0 }
     }
 
     fn is_complete(&self) -> bool {
         self.started && self.active == 0
     }
 
-    fn stop(&mut self, _now_ns: u64) {
+    fn stop(&mut self, now_ns: u64) {
         self.stopped = true;
+        for stream in self.streams.iter_mut().filter(|stream| stream.is_active) {
+            let expects_more = self.direction == Direction::Down || stream.written > stream.done;
+            let has_stalled = stream.done == stream.unmeasured
+                || now_ns.saturating_sub(stream.progress_ns) > OVERDUE_NS;
+            stream.is_overdue = expects_more && has_stalled;
+            self.overdue += u64::from(stream.is_overdue);
+        }
     }
 
-    fn abandon_outstanding<T: Transport>(&mut self, _context: &mut Context<T>) {}
+    fn abandon_outstanding<T: Transport>(&mut self, context: &mut Context<T>) {
+        context.tally.add_many(RunError::NoResponse, self.overdue, None);
+    }
 
     fn stalls(&self, now_ns: u64, is_open: &dyn Fn(Index) -> bool, report: &mut dyn FnMut(u64)) {
         for (index, stream) in (0..).zip(&self.streams) {

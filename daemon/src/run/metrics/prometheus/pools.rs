@@ -51,7 +51,7 @@ fn backend(pool: &PoolStatus, backend: &BackendStatus, metrics: &mut Metrics) {
     metrics.gauge("backend_weight", help, &labels, backend.weight.into());
 
     let totals = [
-        ("opened", "Connections opened to the backend.", backend.opened),
+        ("opened", "Connection attempts to the backend, including failed ones.", backend.opened),
         (
             "failed",
             "Connection attempts that the backend refused or that timed out.",
@@ -78,6 +78,16 @@ fn traffic(labels: Labels<'_>, traffic: &BackendTraffic, metrics: &mut Metrics) 
     let sum_us = traffic.connect_sum_us as f64;
     metrics.histogram(family, (&CONNECT_BOUNDS_US, 1e6), &traffic.connect_us, sum_us);
 
+    let help = "Connections to the backend that have ended, by their reason in the connection log.";
+    for (reason, count) in &traffic.ends {
+        let labels = [labels, &[("reason", reason)]].concat();
+        metrics.add("counter", "backend_ends_total", help, &labels, *count as f64);
+    }
+
+    // Zeros would suggest that the path of a forwarding pool has no loss.
+    if !traffic.has_relayed() {
+        return;
+    }
     let help = "Round-trip times of active relayed connections to the backend, sampled about once a second.";
     let rtt = [("_sum", seconds(traffic.rtt_sum_us)), ("_count", traffic.rtt_samples as f64)];
     for (suffix, value) in rtt {
@@ -86,12 +96,6 @@ fn traffic(labels: Labels<'_>, traffic: &BackendTraffic, metrics: &mut Metrics) 
     let help = "Segments that relays have sent to the backend again.";
     let retransmissions = traffic.retransmissions as f64;
     metrics.add("counter", "backend_retransmissions_total", help, labels, retransmissions);
-
-    let help = "Connections to the backend that have ended, by their reason in the connection log.";
-    for (reason, count) in &traffic.ends {
-        let labels = [labels, &[("reason", reason)]].concat();
-        metrics.add("counter", "backend_ends_total", help, &labels, *count as f64);
-    }
 }
 
 /// A removed backend may have the name of another one, but the labels of a series must be unique.

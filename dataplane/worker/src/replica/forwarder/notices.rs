@@ -2,7 +2,7 @@
 //! their SYNs, and logging their changes.
 
 use arrayvec::ArrayVec;
-use engine::shard::{ForwardChange, Forwarded, Input, NO_SLOT};
+use engine::shard::{EndReason, ForwardChange, Forwarded, Input, NO_SLOT};
 use engine::wire::ethernet::{self, Mac};
 
 use contract::GateMode;
@@ -189,7 +189,15 @@ impl<F: Frame> Slot<F> {
                 io.counters.forwarded_silent +=
                     u64::from(!connection.is_closed() && !connection.is_unproven());
             }
-            Notice::Reset => sender.tear_down(self.tracker.reset_round(now_us, connection)),
+            Notice::Reset => {
+                // Unlike the client of a disabled backend, this one must not try again.
+                if connection.reported().reason == EndReason::Disconnected
+                    && self.tracker.lacks_handshake(id)
+                {
+                    sender.refuse();
+                }
+                sender.tear_down(self.tracker.reset_round(now_us, connection));
+            }
             Notice::Expire => drop(self.tracker.queue_change(id, ForwardChange::Ended)),
             Notice::Syn => {
                 if let Some(syn) = self.tracker.retransmit_syn(now_us, connection) {

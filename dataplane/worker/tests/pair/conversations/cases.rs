@@ -389,3 +389,16 @@ fn connection_ends_if_a_reply_to_a_probe_completes_its_close() {
     rig.run_ms(5_000);
     assert_eq!(end_reasons(&rig), ["closed"]);
 }
+
+#[test]
+fn vanished_client_is_logged_as_silent() {
+    for mode in [PoolMode::Relay, PoolMode::Forward] {
+        let mut config = config(mode, &[BACKEND]);
+        config.services[0].keepalive =
+            Some(Keepalive { idle_us: 1_000_000, interval_us: 1_000_000, probes: 2 });
+        let mut rig = connected(&config);
+        rig.filter = Box::new(|segment| (segment.flow.local.addr != BACKEND.into()).then(Vec::new));
+        rig.run_ms(10_000);
+        assert_eq!(end_reasons(&rig), ["client_silent"], "{mode:?}");
+    }
+}

@@ -148,6 +148,11 @@ impl Tracker {
         !self.unreset.is_empty()
     }
 
+    /// Returns true unless a connection's client is known to have acknowledged the backend's SYN.
+    pub fn lacks_handshake(&self, id: u32) -> bool {
+        self.tracks[id as usize].phase.lacks_handshake()
+    }
+
     pub fn next_reset(&mut self) -> Option<u32> {
         self.unreset.find(|&id| self.tracks[id].awaits_first_reset()).map(|id| id as u32)
     }
