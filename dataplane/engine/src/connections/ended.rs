@@ -47,7 +47,7 @@ impl Connections<'_> {
     }
 
     /// Returns the entry for the end of a connection, or `None` if that is not logged.
-    #[inline]
+    #[inline(always)]
     pub fn describe_end(&self, id: u32, ending: Ending) -> Option<ConnectionRecord> {
         let tcb = self.slots.tcb(id)?;
         let clients = &self.config.services[usize::from(tcb.service)].clients;

@@ -66,7 +66,8 @@ impl<F: Frame> Intake<F> {
 
     fn take_burst(&mut self, limit: usize, into: &mut Burst<F>) {
         let mut bytes = 0;
-        while into.len() < limit
+        // The constant bound spares the check of the capacity for each frame.
+        while into.len() < limit.min(BURST)
             && bytes < FULL_BURST_BYTES
             && let Some(frame) = self.ahead.pop_front()
         {
