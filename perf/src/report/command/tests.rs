@@ -70,6 +70,8 @@ fn compare_requires_two_files_with_matching_runs() {
     args.results.push(directory.save("b.json", &[other]));
     assert!(run(&args).unwrap_err().to_string().contains("nothing to compare"));
     args.results[1] = base;
+    assert!(run(&args).unwrap_err().to_string().contains("listed twice"));
+    args.results[1] = directory.save("c.json", &[fixtures::run("solo", 10)]);
     run(&args).unwrap();
 }
 
