@@ -126,7 +126,7 @@ pub struct DisconnectArgs {
     /// List the connections without ending them
     #[arg(long)]
     pub dry_run: bool,
-    /// Select every connection, in place of a filter
+    /// Select every connection, instead of a filter
     #[arg(long, conflicts_with = "filter")]
     pub all: bool,
     /// Print JSON

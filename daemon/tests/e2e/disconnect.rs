@@ -96,7 +96,7 @@ fn end_selected_connections_across_a_failover(options: &[&str]) {
         );
     }
 
-    // The resets are lost, so only the log tells the successor about the command.
+    // The resets are lost, so the successor learns of the command only from the log.
     lab.sh("nft 'table inet lossy { chain input { type filter hook input priority 0; tcp flags rst drop; }; }'");
     assert_eq!(disconnect(&lab, "a", &[&filter(&second)])["matched"], 4);
     lab.fail_over_from("a");

@@ -116,7 +116,7 @@ impl Group<'_> {
         failures(self.runs.iter().copied())
     }
 
-    /// Returns the label for a plot, which has no other place for the failures.
+    /// Returns the label for a plot, which cannot show the failures elsewhere.
     pub fn legend(&self) -> String {
         match self.failures() {
             0 => self.label.clone(),

@@ -89,7 +89,7 @@ impl Captures {
             taps.readers.push(reader);
         }
         while scan.advance()? {}
-        // Until now, the taps could not tell which packets belong together.
+        // Until now, the taps could not match packets to their connections.
         for reader in &mut taps.readers {
             reader.restart();
         }

@@ -329,7 +329,7 @@ impl ForwardTable {
         Ok(())
     }
 
-    /// Saves the IDs of the connections whose [`Account`] stores another reason in place of theirs.
+    /// Saves the IDs of the connections whose [`Account`] stores another reason instead of theirs.
     pub fn save_disconnected(&self, out: &mut Writer<'_>) {
         for (id, account) in (0..).zip(&self.accounts) {
             if account.sum.reason == EndReason::Disconnected && self.get(id).is_some() {
