@@ -1,6 +1,7 @@
 //! Sans-I/O health checks of relay backends. `prober` opens the connections, `dialog` implements the protocols, and
 //! `findings` shares the results among workers. The worker's `monitor` module drives the checks.
 
+mod client_settings;
 mod command;
 mod dialog;
 mod fault;

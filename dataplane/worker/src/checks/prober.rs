@@ -9,7 +9,6 @@ use engine::content::Content;
 use engine::egress::Egress;
 use engine::service::ByteStream;
 use engine::service::external::Events;
-use engine::settings::{ServiceKind, ServiceSettings, SettingsBuilder, TcpConfig};
 use engine::shard::{Client, ConnectError, ConnectionId, End, Ready, Shard};
 use engine::time::Instant;
 use engine::wire::segment::Segment;
@@ -20,7 +19,7 @@ use super::fault::{Excerpt, Fault};
 use super::findings::{FIRST_PORT, Findings, PORTS, UNRESOLVED};
 use super::health::Health;
 use super::https::{Session, TlsJobs};
-use super::{CheckKind, PoolCheck};
+use super::{CheckKind, PoolCheck, client_settings};
 use crate::NetworkConfig;
 
 /// Initial shard time. The offset ensures that a timestamp of zero is well in the past.
@@ -139,7 +138,7 @@ impl Prober {
             targets.push(Target::new(&findings, targets.len(), candidate.check, candidate.backend));
         }
 
-        let config = config(targets.len() as u32, seed);
+        let config = client_settings::sized_for(targets.len() as u32, seed);
         Prober {
             owners: vec![NO_OWNER; config.max_connections as usize].into(),
             shard: Shard::new(
@@ -791,22 +790,4 @@ impl Running {
 
 fn shard_time(now_us: u64) -> Instant {
     Instant::from_micros(ORIGIN_US + now_us)
-}
-
-/// Returns the shard configuration, sized for one active and one closing connection per backend.
-fn config(backends: u32, seed: u64) -> SettingsBuilder {
-    let mut service = ServiceSettings::new("check", 0, ServiceKind::External);
-    service.send_buffer_bytes = 16 << 10;
-    service.recv_buffer_bytes = 2 * MAX_RESPONSE_LEN as u32;
-    service.initial_recv_buffer_bytes = 2 * MAX_RESPONSE_LEN as u32;
-    let half = seed.to_le_bytes();
-    SettingsBuilder::default().with(|it| {
-        it.max_connections = 2 * backends + 16;
-        it.pool_blocks = 4 * backends + 64;
-        it.tx_segments = 4 * backends + 64;
-        it.isn_key = std::array::from_fn(|i| half[i % 8]);
-        // Use a short initial RTO so that a lost SYN is retransmitted before the check times out.
-        it.tcp = TcpConfig { initial_rto_us: 100_000, msl_us: 1000, ..TcpConfig::default() };
-        it.services = vec![service];
-    })
 }
