@@ -1,5 +1,5 @@
 //! Packet script tests, in which the shard exchanges packets with a fully scripted peer. `../scripts/README.md` describes
-//! the format, and `docs/conformance.md` lists our deviations from the RFCs.
+//! the format, and `docs/development/conformance.md` lists our deviations from the RFCs.
 //!
 //! `SCRIPT=rfc9293/3.5 cargo test -p engine scripts::` runs only the scripts whose path contains that string.
 
@@ -85,13 +85,14 @@ fn every_script_cites_its_specification() {
     }
 }
 
-/// Checks the references in `docs/conformance.md`. `rfc9293/…` and `peers/…` are scripts, `directory::name` is a test
-/// somewhere in that directory, and anything else that contains a slash is a path in the repository.
+/// Checks the references in `docs/development/conformance.md`. `rfc9293/…` and `peers/…` are scripts,
+/// `directory::name` is a test somewhere in that directory, and anything else that contains a slash is a path in the
+/// repository.
 #[test]
 fn conformance_page_has_no_broken_references() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-    let page = fs::read_to_string(root.join("docs/conformance.md"))
-        .expect("docs/conformance.md is readable");
+    let page = fs::read_to_string(root.join("docs/development/conformance.md"))
+        .expect("docs/development/conformance.md is readable");
     let is_name = |text: &&str| {
         text.contains('/') && !text.contains(|letter: char| letter.is_whitespace() || letter == '…')
     };
@@ -106,8 +107,8 @@ fn conformance_page_has_no_broken_references() {
         missing.extend((!exists).then_some(name));
     }
     let links = page.split("](").skip(1).filter_map(|rest| rest.split([')', '#']).next());
-    missing.extend(links.filter(|link| !root.join("docs").join(link).exists()));
-    assert!(missing.is_empty(), "docs/conformance.md has broken references: {missing:#?}");
+    missing.extend(links.filter(|link| !root.join("docs/development").join(link).exists()));
+    assert!(missing.is_empty(), "conformance.md has broken references: {missing:#?}");
 }
 
 /// Returns whether any Rust source file under `directory` defines a function called `name`.

@@ -1,4 +1,4 @@
-//! The tables of `docs/performance.md`, and the ranges in `docs/benchmarks.md`.
+//! The tables of `docs/performance.md`, and the ranges in `docs/development/benchmarks.md`.
 
 use std::path::Path;
 
