@@ -59,6 +59,7 @@ use crate::time::Instant;
 /// Sentinel index for a service, pool or backend that a reload has removed without a trace.
 pub(crate) const REMOVED: u16 = u16::MAX;
 /// A flag in the serialized PROXY header version: a [`Binding`] follows. Release 0.7.0 rejects it.
+/// That is intended, because it would forward the connection's packets untranslated.
 const LATE_BOUND: u8 = 0x80;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -24,6 +24,7 @@ use crate::wire::proxy;
 const FIRST_BYTES_TIMEOUT_US: u64 = 5_000_000;
 
 /// A client that sends its FIN this soon after it began to wait has merely finished sending.
+/// It stays in the queue, because it may only want to read the backend's greeting.
 const HALF_CLOSE_US: u64 = 250_000;
 
 /// Returns whether a waiting client has given up. Its FIN does not reveal whether it still reads, so this applies only

@@ -1,4 +1,7 @@
 //! Chooses the source address and port of a backend connection.
+//!
+//! The port makes the backend's replies hash to the client's shard, which therefore owns both legs.
+//! The SYN waits in the gate like any other packet, or else a new primary could reuse its port.
 
 use crate::addr::{Addr, Endpoint, Flow};
 use crate::connections::connections;

@@ -3,6 +3,10 @@
 //! The table is memory that the workers share with the program in `dataplane/fastpath`, so changing it needs no system
 //! call and takes effect immediately. It is only a cache: the node forwards any packet that the program does not.
 //!
+//! The table is not replicated. The program acts only under a lease of one detection timeout, which
+//! the main worker renews while the node may forward, so it stops when the node hangs or dies. In
+//! routed mode, the control plane sets the end of the lease.
+//!
 //! It consists of blocks of 16 words, which `forward.bpf.c` declares as structures:
 //!
 //! | blocks | contents |

@@ -1,4 +1,5 @@
 //! What a worker does between two iterations: it wakes the workers that it has given work, and waits for its own.
+//! An idle worker may block, so any other thread that gives it work must wake it too.
 //!
 //! With the `sleep` strategy, a worker blocks until a frame, a wake-up or a deadline. It also runs several times per
 //! detection timeout, which proves to the other workers that it is alive, and drives the periodic work.

@@ -1,5 +1,6 @@
 //! Forwards the packets of connections that this node does not terminate (`engine/src/forwarded`). They are
 //! sent immediately, bypassing the log, the shard and the gate. Only a client's SYN is processed in a step.
+//! That is safe, because the endpoints retransmit any data that a failover loses.
 //!
 //! `burst` forwards the common case.
 //! `tracker` interprets each packet and decides when a connection has ended. `notices` handles the tracker's timers and
