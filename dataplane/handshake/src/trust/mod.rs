@@ -30,6 +30,7 @@ pub use report::{Expiry, TrustKind};
 use revocation::Crl;
 
 /// The number of certificates that a client may send, including its own and any that are not needed.
+/// With the limit on the length of a path, this bounds the signature checks that a client can cause.
 const MAX_CERTIFICATES: usize = 10;
 /// Change this when a check is added, so that tickets from nodes without that check are not accepted.
 const RULES: &[u8] = b"client certificate rules 2";
