@@ -1,4 +1,4 @@
-//! The tables of `docs/performance.md`, and the ranges in `docs/development/benchmarks.md`.
+//! The medians and ranges for `docs/performance.md` and `docs/development/benchmarks.md`.
 
 use std::path::Path;
 
