@@ -77,7 +77,7 @@ pub enum Event {
     Isolated,
     /// This primary is switching over because it lost its service LAN. Action: See `lan_lost`.
     LanSwitchover { to: NodeName },
-    /// This node fails a [fitness test](high-availability.md#fitness). Action: Follow the remedy in the message.
+    /// This node fails a [fitness test](fitness.md). Action: Follow the remedy in the message.
     Unfit { test: Test },
     /// This node passes its fitness tests again.
     Fit,
@@ -151,7 +151,7 @@ pub enum Event {
     /// release. If they do, report this bug with both nodes' logs.
     LogRefused,
     /// Both nodes served during a partition. One steps down and loses its connections. Action: Find out why all paths
-    /// failed, and add a [witness or fence](high-availability.md#preventing-split-brain).
+    /// failed, and add a [witness or fence](high-availability.md).
     TwoPrimaries { epoch: Epoch, peer: NodeName, we_stay: bool },
     /// Control messages had an unknown key or failed authentication. Action: Compare `holdfast keys` on all nodes. If
     /// they match, look for another sender on that network.

@@ -54,7 +54,7 @@ pub struct ClusterSection {
     pub vip: Vec<String>,
     /// Virtual MAC address of the VIPs. Default: derived from `name` and `vip`.
     pub vmac: Option<String>,
-    /// Ingress mode: `switch` (the switch learns the virtual MAC), [`flood`](high-availability.md#flood-mode) or
+    /// Ingress mode: `switch` (the switch learns the virtual MAC), [`flood`](flood-mode.md) or
     /// [`routed`](scale-out.md). Default: `switch`.
     #[serde(default = "default::ingress")]
     pub ingress: String,
@@ -88,7 +88,7 @@ pub struct ClusterSection {
     /// Heartbeat interval, 1 to 10000 ms and at most a quarter of the detection timeout. Default: 5 or 10, by profile;
     /// a tenth of the timeout in host mode.
     pub heartbeat_ms: Option<u32>,
-    /// Whether an [unfit](high-availability.md#fitness) primary switches over, and whether nodes react to
+    /// Whether an [unfit](fitness.md) primary switches over, and whether nodes react to
     /// [isolation](host-internals.md#isolation). Default: true.
     #[serde(default = "default::lan_watch")]
     pub lan_watch: bool,
@@ -100,7 +100,7 @@ pub struct ClusterSection {
     #[serde(default = "default::mtu")]
     pub mtu: u16,
     /// Whether a pair without a witness, etcd or a fence may terminate TLS, or have a single writer or a stateful
-    /// standby, despite the [risk](high-availability.md#preventing-split-brain). It is also accepted as
+    /// standby, despite the [risk](high-availability.md). It is also accepted as
     /// `tls_without_fence`. Default: false.
     #[serde(default, alias = "tls_without_fence")]
     pub allow_split_brain: bool,
@@ -134,7 +134,7 @@ pub struct TcpSection {
 /// `[cluster.commit]`: controls when packets are released. An idle backup confirms the log immediately.
 #[derive(Debug, Clone, Default, Deserialize)]
 pub struct CommitSection {
-    /// Default [commit rule](high-availability.md#commit-rules): `all` (alias `swmu`), `majority` (`quorum`), or
+    /// Default [commit rule](more-nodes.md#commit-rules): `all` (alias `swmu`), `majority` (`quorum`), or
     /// `none`, which loses data in a crash and is only for benchmarks. A change to or from `none` needs a `stop`.
     /// Default: `all`.
     pub rule: Option<String>,
@@ -175,7 +175,7 @@ pub struct NodeSection {
     /// timeouts. An appliance first waits up to 30 s for its LAN's carrier. Default: 10000, or ten detection timeouts if
     /// that is longer.
     pub lone_start_ms: Option<u32>,
-    /// How long a node that is out of sync [waits for a missing primary](high-availability.md#when-the-survivor-is-out-of-sync),
+    /// How long a node that is out of sync [waits for a missing primary](recovery.md#when-the-survivor-is-out-of-sync),
     /// 3 to 86400 s, or 0 for no limit. Default: 3.
     pub holder_timeout_s: Option<u32>,
     /// Rate limit for state transfer, shared equally by the groups, 1 to 1000000 Mbit/s. Default: 800.
@@ -201,7 +201,7 @@ pub struct NodeSection {
     /// Whether the link has [forward secrecy](security.md#tls) even if no service terminates TLS. Default: false.
     #[serde(default)]
     pub forward_secrecy: bool,
-    /// Absolute path and arguments of a [command that routes the VIPs to this node](high-availability.md#clouds).
+    /// Absolute path and arguments of a [command that routes the VIPs to this node](clouds.md).
     /// Default: none.
     #[serde(default)]
     pub claim: Vec<String>,
@@ -232,7 +232,7 @@ pub struct NodeSection {
     pub link: OneOrMore<LinkSection>,
 }
 
-/// `[node.link]`: the replication link. For [two links](high-availability.md#two-links), use two `[[node.link]]`
+/// `[node.link]`: the replication link. For [two links](networks.md#two-links), use two `[[node.link]]`
 /// tables.
 #[derive(Debug, Clone, Deserialize)]
 pub struct LinkSection {
@@ -295,7 +295,7 @@ pub struct WitnessSection {
     pub name: String,
 }
 
-/// `[register]`: [How the primary is chosen](high-availability.md#preventing-split-brain). All nodes need the same
+/// `[register]`: [How the primary is chosen](high-availability.md). All nodes need the same
 /// `kind`, voters and `prefix`.
 #[derive(Debug, Clone, Deserialize)]
 pub struct RegisterSection {

@@ -43,7 +43,7 @@ pub enum KeyError {
     )]
     Missing,
     #[error(
-        "the key was deleted; restore the view of epoch {0} as described in docs/operations.md#repair-the-key-in-etcd"
+        "the key was deleted; restore the view of epoch {0} as described in docs/recovery.md#repair-the-key-in-etcd"
     )]
     Deleted(Epoch),
     #[error("{0}; the value was not written by Holdfast, so restore the cluster's view")]
@@ -56,12 +56,12 @@ pub enum KeyError {
     OtherCluster(Owner),
     #[error(
         "the key holds the view of epoch {found}, but epoch {known} was already decided: etcd was restored from an \
-         old backup, or the key was modified manually; see docs/operations.md#repair-the-key-in-etcd"
+         old backup, or the key was modified manually; see docs/recovery.md#repair-the-key-in-etcd"
     )]
     RolledBack { found: Epoch, known: Epoch },
     #[error(
         "the key differs from the decided view of epoch {0}: it was modified manually; see \
-         docs/operations.md#repair-the-key-in-etcd"
+         docs/recovery.md#repair-the-key-in-etcd"
     )]
     Rewritten(Epoch),
 }

@@ -153,7 +153,7 @@ fn worker_event(
             frames, logged, took_us, "client frames from the flood buffer processed"),
         Event::NotFlooded => log!(warn "not_flooded":
             "the primary receives client frames but this node does not: the switch sends frames for the virtual MAC \
-             to only one port; see docs/high-availability.md#flood-mode"),
+             to only one port; see docs/flood-mode.md"),
         Event::AddressConflict { address, mac } => log!(warn "address_conflict": %address, %mac,
             "another host is using the service address {address}: clients that resolve it to {mac} cannot reach the \
              service; remove the address from that host or, if it is a backend of a direct pool, set \

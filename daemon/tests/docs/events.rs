@@ -46,7 +46,7 @@ no_backend: Action: See `holdfast backends` for the cause. Backends must be reac
     VIP.
 no_return_route: A backend of a transparent pool is not down, but sent no reply to a client's address. This is logged at \
     most once a minute. Action: [Route its replies through a VIP](client-address.md).
-not_flooded: Action: Configure the switch for [flood mode](high-availability.md#flood-mode).
+not_flooded: Action: Configure the switch for [flood mode](flood-mode.md).
 pool_down: Action: See `backend_down`.
 record_refused: Action: See `log_refused`.
 resumed_outdated: Action: See `survivor_started`.
@@ -55,9 +55,9 @@ register_keeper_ended: The etcd client could not start, so roles cannot change. 
 register_leader: This voter became the Raft leader.
 register_silent: etcd is unreachable, so roles cannot change. Action: Check etcd and the path to it.
 register_unfit: etcd refuses writes, or its key is missing or has an unexpected value. Action: Apply the logged remedy, or \
-    [repair the key](operations.md#repair-the-key-in-etcd).
+    [repair the key](recovery.md#repair-the-key-in-etcd).
 register_lost: A majority of the voters lost their state, and cannot create a new register yet. Action: Apply the \
-    [remedy](operations.md#restore-or-rebuild-several-machines) in the message.
+    [remedy](recovery.md#restore-or-rebuild-several-machines) in the message.
 register_voter_ended: This voter stopped voting because it could not save its state. Action: Repair the disk. The voter then resumes by itself.
 register_voter_resumed: This voter can save its state again.
 stalled: Action: Give the workers [dedicated cores](sizing.md#cores).

@@ -192,11 +192,7 @@ fn toml(lan: &Port, link: &Port, system: &System) -> String {
         ("name", quoted("left"), "\"right\" on the other machine"),
         ("profile", quoted(profile), profile_comment),
         ("cores", format!("[{core}]"), ""),
-        (
-            "claim",
-            claim.to_owned(),
-            "in a cloud: command that moves the VIP here; see high-availability.md",
-        ),
+        ("claim", claim.to_owned(), "in a cloud: command that moves the VIP here; see clouds.md"),
         ("\n[node.lan]", String::new(), ""),
         ("device", quoted(lan_device), &alternative(lan_interface)),
         ("address", quoted("192.0.2.11/24"), "an unused address in your network"),

@@ -385,7 +385,7 @@ fn isolate_and_promote(plan: &mut Plan, core: usize, at_ns: u64) -> u64 {
     promoted_ns
 }
 
-/// Returns the time after the last fault within which `docs/guarantees.md` promises service.
+/// Returns the time after the last fault within which `docs/failures.md` promises service.
 fn bound_ns(plan: &Plan, phase: Phase) -> u64 {
     let probes_ns = plan.slow_probes_ns();
     if plan.faults.iter().any(|timed| matches!(timed.fault, Fault::Promote { .. })) {

@@ -1,4 +1,4 @@
-//! The cases in which connections may be lost. `docs/guarantees.md` explains each one to users.
+//! The cases in which connections may be lost. `docs/failures.md` explains each one to users.
 //!
 //! `group_state.rs` detects a loss, and this module decides whether the [record](super::record) of injected faults
 //! explains it. It reads only that record, the plan, and which machines are running.

@@ -1,4 +1,4 @@
-//! One test per case of `docs/guarantees.md`, showing which failures a connection survives with each register.
+//! One test per case of `docs/failures.md`, showing which failures a connection survives with each register.
 
 use sim::host::work::{Behavior, Ending, Work};
 use sim::net::{Direction, Station};
