@@ -27,7 +27,11 @@ tests:
         eval_time: 190s
         exp_alerts:
           - exp_labels: {severity: critical, job: shop}
-            exp_annotations: {summary: Cluster shop has no primary and is not serving clients.}
+            exp_annotations:
+              summary: Cluster shop has no primary and is not serving clients.
+              description: &NobodyServes >-
+                Run `holdfast status` on each node to see what it is waiting for. Start any node or voter that is down.
+                See failures.md#several-machines.
       - {alertname: HoldfastNotInSync, eval_time: 90s, exp_alerts: []}
       - alertname: HoldfastNotInSync
         eval_time: 130s
@@ -35,40 +39,65 @@ tests:
           - exp_labels: {severity: warning, job: shop}
             exp_annotations:
               summary: Cluster shop has no in-sync backup. Another failure would drop all connections.
+              description: &NotInSync >-
+                Start or undrain the backup, or fix the problem reported in its status. Do not restart the primary.
       - alertname: HoldfastPathSilent
         eval_time: 1m
         exp_alerts:
           - exp_labels: {severity: warning, job: shop, instance: left, peer: right, path: link}
-            exp_annotations: {summary: Node left is not receiving heartbeats from right on the link path.}
+            exp_annotations:
+              summary: Node left is not receiving heartbeats from right on the link path.
+              description: >-
+                Check the firewall, cable, switch and MTU of that path. If the last path fails too, a pair without a
+                witness, etcd or a fence has split brain.
       - alertname: HoldfastNoCarrier
         eval_time: 1m
         exp_alerts:
           - exp_labels: {severity: warning, job: shop, instance: left, port: lan, device: eth1}
-            exp_annotations: {summary: 'Node left has no carrier on its lan port (eth1).'}
+            exp_annotations:
+              summary: 'Node left has no carrier on its lan port (eth1).'
+              description: >-
+                Check the cable and the switch port.
       - alertname: HoldfastFramesMissed
         eval_time: 6m
         exp_alerts:
           - exp_labels: {severity: warning, job: shop, instance: left, port: lan, device: eth1}
-            exp_annotations: {summary: Node left cannot keep up with traffic on its lan port and is dropping frames.}
+            exp_annotations:
+              summary: Node left cannot keep up with traffic on its lan port and is dropping frames.
+              description: >-
+                Add workers in `node.cores`. If the link is the bottleneck, make it faster or use `forward = true`.
       - alertname: HoldfastRefusals
         eval_time: 6m
         exp_alerts:
           - exp_labels: {severity: warning, job: shop, service: web, reason: rate}
-            exp_annotations: {summary: 'Service web is refusing connections (limit: rate).'}
+            exp_annotations:
+              summary: 'Service web is refusing connections (limit: rate).'
+              description: >-
+                Check whether the clients are legitimate, and raise the limit if so. See sizing.md#limits.
       - alertname: HoldfastPoolDown
         eval_time: 90s
         exp_alerts:
           - exp_labels: {severity: critical, job: shop, instance: left, pool: api}
-            exp_annotations: {summary: Pool api has no healthy backend on primary left.}
+            exp_annotations:
+              summary: Pool api has no healthy backend on primary left.
+              description: >-
+                `holdfast backends` shows why each backend is down. See troubleshooting.md#all-backends-are-down.
       - alertname: HoldfastBackendDown
         eval_time: 90s
         exp_alerts:
           - exp_labels: {severity: warning, job: shop, instance: left, pool: db, backend: pg1}
-            exp_annotations: {summary: Node left reports backend db/pg1 as down.}
+            exp_annotations:
+              summary: Node left reports backend db/pg1 as down.
+              description: &BackendDown >-
+                Repair the backend. If only one node reports it as down, check the path from that node.
           - exp_labels: {severity: warning, job: shop, instance: left, pool: api, backend: one}
-            exp_annotations: {summary: Node left reports backend api/one as down.}
+            exp_annotations:
+              summary: Node left reports backend api/one as down.
+              description: *BackendDown
           - exp_labels: {severity: warning, job: shop, instance: right, pool: db, backend: pg2}
-            exp_annotations: {summary: Node right reports backend db/pg2 as down.}
+            exp_annotations:
+              summary: Node right reports backend db/pg2 as down.
+              description: *BackendDown
 
   - name: dead nodes in two-node and three-node clusters, with any job name
     interval: 1m
@@ -97,43 +126,66 @@ tests:
         eval_time: 19m
         exp_alerts:
           - exp_labels: {severity: critical, job: new-holdfast}
-            exp_annotations: {summary: Cluster new-holdfast has no primary and is not serving clients.}
+            exp_annotations:
+              summary: Cluster new-holdfast has no primary and is not serving clients.
+              description: *NobodyServes
       - alertname: HoldfastNobodyServes
         eval_time: 22m
         exp_alerts:
           - exp_labels: {severity: critical, job: new-holdfast}
-            exp_annotations: {summary: Cluster new-holdfast has no primary and is not serving clients.}
+            exp_annotations:
+              summary: Cluster new-holdfast has no primary and is not serving clients.
+              description: *NobodyServes
           - exp_labels: {severity: critical, job: shop}
-            exp_annotations: {summary: Cluster shop has no primary and is not serving clients.}
+            exp_annotations:
+              summary: Cluster shop has no primary and is not serving clients.
+              description: *NobodyServes
       - alertname: HoldfastNobodyServes
         eval_time: 33m
         exp_alerts:
           - exp_labels: {severity: critical, job: new-holdfast}
-            exp_annotations: {summary: Cluster new-holdfast has no primary and is not serving clients.}
+            exp_annotations:
+              summary: Cluster new-holdfast has no primary and is not serving clients.
+              description: *NobodyServes
           - exp_labels: {severity: critical, job: shop}
-            exp_annotations: {summary: Cluster shop has no primary and is not serving clients.}
+            exp_annotations:
+              summary: Cluster shop has no primary and is not serving clients.
+              description: *NobodyServes
           - exp_labels: {severity: critical, job: three}
-            exp_annotations: {summary: Cluster three has no primary and is not serving clients.}
+            exp_annotations:
+              summary: Cluster three has no primary and is not serving clients.
+              description: *NobodyServes
       - alertname: HoldfastNotInSync
         eval_time: 25m
         exp_alerts:
           - exp_labels: {severity: warning, job: new-holdfast}
             exp_annotations:
               summary: Cluster new-holdfast has no in-sync backup. Another failure would drop all connections.
+              description: *NotInSync
           - exp_labels: {severity: warning, job: shop}
             exp_annotations:
               summary: Cluster shop has no in-sync backup. Another failure would drop all connections.
+              description: *NotInSync
       - alertname: HoldfastNodeDown
         eval_time: 15m
         exp_alerts:
           - exp_labels: {severity: warning, job: new-holdfast, instance: a}
-            exp_annotations: {summary: Node a is not responding to scrapes.}
+            exp_annotations:
+              summary: Node a is not responding to scrapes.
+              description: &NodeDown >-
+                Check the machine and `journalctl -u holdfast`. If the node is running, look for `metrics_failed`.
           - exp_labels: {severity: warning, job: new-holdfast, instance: b}
-            exp_annotations: {summary: Node b is not responding to scrapes.}
+            exp_annotations:
+              summary: Node b is not responding to scrapes.
+              description: *NodeDown
           - exp_labels: {severity: warning, job: shop, instance: a}
-            exp_annotations: {summary: Node a is not responding to scrapes.}
+            exp_annotations:
+              summary: Node a is not responding to scrapes.
+              description: *NodeDown
           - exp_labels: {severity: warning, job: three, instance: a}
-            exp_annotations: {summary: Node a is not responding to scrapes.}
+            exp_annotations:
+              summary: Node a is not responding to scrapes.
+              description: *NodeDown
 
   - name: a takeover between two scrapes one minute apart is not an outage
     interval: 5s
@@ -222,13 +274,19 @@ tests:
         eval_time: 4m
         exp_alerts:
           - exp_labels: {severity: critical, job: shop, group: "1"}
-            exp_annotations: {summary: Group 1 of cluster shop has no primary.}
+            exp_annotations:
+              summary: Group 1 of cluster shop has no primary.
+              description: >-
+                Find the group and its reason in `holdfast status`.
       - {alertname: HoldfastGroupNotInSync, eval_time: 2m, exp_alerts: []}
       - alertname: HoldfastGroupNotInSync
         eval_time: 4m
         exp_alerts:
           - exp_labels: {severity: warning, job: shop, group: "1"}
-            exp_annotations: {summary: Group 1 of cluster shop has no in-sync backup.}
+            exp_annotations:
+              summary: Group 1 of cluster shop has no in-sync backup.
+              description: >-
+                Wait if the group is joining. Otherwise start or undrain its backup, and do not restart its primary.
     promql_expr_test:
       - expr: sum by (job, service) (max by (job, group, service) (holdfast_group_service_connections)) or max by (job, service) (holdfast_service_connections)
         eval_time: 2m
@@ -243,7 +301,11 @@ tests:
         eval_time: 2m
         exp_alerts:
           - exp_labels: {severity: warning, job: shop, pool: files}
-            exp_annotations: {summary: "Backend failover failed: the backends of pool files returned different responses."}
+            exp_annotations:
+              summary: "Backend failover failed: the backends of pool files returned different responses."
+              description: >-
+                Find the cause in `holdfast backends`, and synchronize content and file times. See
+                backend-failover.md#connection-states.
   - name: a standby becomes stale
     interval: 30s
     input_series:
@@ -256,13 +318,19 @@ tests:
         eval_time: 2m
         exp_alerts:
           - exp_labels: {severity: critical, job: shop, pool: disk, backend: two}
-            exp_annotations: {summary: "Backend disk/two has missed writes, so the pool has no standby."}
+            exp_annotations:
+              summary: "Backend disk/two has missed writes, so the pool has no standby."
+              description: >-
+                Resynchronize the backend. See backend-failover.md#stale-backends.
       - {alertname: HoldfastConnectionsUnprotected, eval_time: 2m, exp_alerts: []}
       - alertname: HoldfastConnectionsUnprotected
         eval_time: 7m
         exp_alerts:
           - exp_labels: {severity: warning, job: shop, pool: disk}
-            exp_annotations: {summary: Connections to pool disk have no standby and would not survive a backend failure.}
+            exp_annotations:
+              summary: Connections to pool disk have no standby and would not survive a backend failure.
+              description: >-
+                Find the cause in `holdfast conns`. See backend-failover.md#protection-states.
   - name: one node misses the renewal of a certificate
     interval: 1m
     input_series:
@@ -275,7 +343,11 @@ tests:
         eval_time: 12m
         exp_alerts:
           - exp_labels: {severity: warning, job: shop, instance: right, service: web, file: a.pem}
-            exp_annotations: {summary: "Certificate a.pem on node right expires within 14 days, or has expired."}
+            exp_annotations:
+              summary: "Certificate a.pem on node right expires within 14 days, or has expired."
+              description: >-
+                Renew the certificate, and check that the renewal hook reloads that node. See
+                tls.md#renew-a-certificate.
   - name: client CAs and revocation lists expire
     interval: 1m
     input_series:
@@ -287,13 +359,19 @@ tests:
         eval_time: 12m
         exp_alerts:
           - exp_labels: {severity: warning, instance: left, kind: ca, name: CN=x}
-            exp_annotations: {summary: "Client CA CN=x on node left expires within 14 days, or has expired."}
+            exp_annotations:
+              summary: "Client CA CN=x on node left expires within 14 days, or has expired."
+              description: >-
+                Add the renewed CA to `tls_client_ca_file`, or remove the CA if it has no clients. Then reload the node.
       - {alertname: HoldfastCrlExpires, eval_time: 9m, exp_alerts: []}
       - alertname: HoldfastCrlExpires
         eval_time: 12m
         exp_alerts:
           - exp_labels: {severity: warning, instance: left, kind: crl, name: CN=x}
-            exp_annotations: {summary: "The revocation list of CN=x on node left expires within a day, or has expired."}
+            exp_annotations:
+              summary: "The revocation list of CN=x on node left expires within a day, or has expired."
+              description: >-
+                Update the list, or lower the threshold if you renew lists on their last day. See tls.md#revocation.
   - name: client certificates are refused
     interval: 1m
     input_series:
@@ -304,7 +382,10 @@ tests:
         eval_time: 8m
         exp_alerts:
           - exp_labels: {severity: critical, instance: left}
-            exp_annotations: {summary: "Node left refuses all client certificates, because it may have missed a revocation."}
+            exp_annotations:
+              summary: "Node left refuses all client certificates, because it may have missed a revocation."
+              description: >-
+                Start the node that served last, or confirm this node's lists. See tls.md#revocation.
   - name: a pool is held
     interval: 1m
     input_series:
@@ -315,7 +396,10 @@ tests:
         eval_time: 8m
         exp_alerts:
           - exp_labels: {severity: critical, job: shop, pool: db}
-            exp_annotations: {summary: "Pool db serves no client, because the node cannot know which backend has the current data."}
+            exp_annotations:
+              summary: "Pool db serves no client, because the node cannot know which backend has the current data."
+              description: >-
+                Start the node that served last, or choose a backend. See recovery.md#decisions-about-backends.
   - name: a file differs and a reload has failed
     interval: 1m
     input_series:
@@ -328,13 +412,20 @@ tests:
         eval_time: 22m
         exp_alerts:
           - exp_labels: {severity: warning, job: shop, node: b}
-            exp_annotations: {summary: "The file of node b differs from the configuration that cluster shop runs."}
+            exp_annotations:
+              summary: "The file of node b differs from the configuration that cluster shop runs."
+              description: >-
+                Finish the change on the other nodes, or update the outdated file. See
+                reloading.md#the-newer-configuration-wins.
       - {alertname: HoldfastReloadFailed, eval_time: 5m, exp_alerts: []}
       - alertname: HoldfastReloadFailed
         eval_time: 8m
         exp_alerts:
           - exp_labels: {severity: warning, job: shop, node: a}
-            exp_annotations: {summary: "The last reload failed on node a of cluster shop."}
+            exp_annotations:
+              summary: "The last reload failed on node a of cluster shop."
+              description: >-
+                Fix the cause that `holdfast status` shows on that node, and reload it.
   - name: a node is unfit
     interval: 1m
     input_series:
@@ -346,7 +437,10 @@ tests:
         eval_time: 8m
         exp_alerts:
           - exp_labels: {severity: critical, job: shop, node: b, test: forwarding}
-            exp_annotations: {summary: "Node b of cluster shop fails the forwarding test, and could not serve properly."}
+            exp_annotations:
+              summary: "Node b of cluster shop fails the forwarding test, and could not serve properly."
+              description: >-
+                `holdfast status` names the failed test and the likely remedy. See fitness.md.
   - name: a lasting overload alerts, and a burst does not
     interval: 15s
     input_series:
@@ -357,7 +451,10 @@ tests:
         eval_time: 2m
         exp_alerts:
           - exp_labels: {severity: warning, job: shop, instance: left, resource: buffers}
-            exp_annotations: {summary: "Node left of cluster shop is overloaded (buffers), which slows down its busiest service."}
+            exp_annotations:
+              summary: "Node left of cluster shop is overloaded (buffers), which slows down its busiest service."
+              description: >-
+                Find the service in `holdfast status`, and add the resource that it lacks. See sizing.md#overload.
   - name: a routed node has withdrawn its routes
     interval: 1m
     input_series:
@@ -368,7 +465,11 @@ tests:
         eval_time: 22m
         exp_alerts:
           - exp_labels: {severity: warning, job: shop, instance: left}
-            exp_annotations: {summary: "The routed node left of cluster shop does not announce the VIPs."}
+            exp_annotations:
+              summary: "The routed node left of cluster shop does not announce the VIPs."
+              description: >-
+                Run `holdfast status` on that node. It must be fit, in sync and not drained, and must reach every other
+                in-sync node.
   - name: alerts for bonds and further networks
     interval: 5s
     input_series:
@@ -381,12 +482,19 @@ tests:
         eval_time: 1m
         exp_alerts:
           - exp_labels: {severity: warning, job: shop, instance: left, port: lan, device: m0}
-            exp_annotations: {summary: Node left has lost member m0 of its lan bond.}
+            exp_annotations:
+              summary: Node left has lost member m0 of its lan bond.
+              description: >-
+                Check the member's cable, and that its switch port belongs to the bond. See networks.md#bonds.
       - alertname: HoldfastNetworkDown
         eval_time: 1m
         exp_alerts:
           - exp_labels: {severity: warning, job: shop, instance: left, network: back, port: lan}
-            exp_annotations: {summary: Node left cannot reach any host on network back.}
+            exp_annotations:
+              summary: Node left cannot reach any host on network back.
+              description: >-
+                Check the cable and the VLANs of the switch port. If all nodes report it, check the hosts of that
+                network. See networks.md.
 
   - name: clients reveal a backend that passes its checks
     interval: 15s
@@ -410,12 +518,19 @@ tests:
         eval_time: 2m
         exp_alerts:
           - exp_labels: {severity: warning, job: shop, instance: a, pool: db, backend: pg1}
-            exp_annotations: {summary: 'Backend db/pg1 fails real clients, although it is not down.'}
+            exp_annotations:
+              summary: 'Backend db/pg1 fails real clients, although it is not down.'
+              description: >-
+                Check the backend's service port, and that it accepts connections from the VIP. See
+                health-checks.md#failing-backends.
       - alertname: HoldfastPoolRefusals
         eval_time: 2m
         exp_alerts:
           - exp_labels: {severity: warning, job: shop, pool: db}
-            exp_annotations: {summary: 'Pool db has refused clients, because no backend could take them.'}
+            exp_annotations:
+              summary: 'Pool db has refused clients, because no backend could take them.'
+              description: >-
+                `holdfast backends` shows the reason and its remedy below the table.
     promql_expr_test:
       - expr: sum by (job, pool, backend) (rate(holdfast_backend_failed_total[1m]))
         eval_time: 2m

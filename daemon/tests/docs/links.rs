@@ -84,12 +84,16 @@ fn every_script_is_in_the_index() {
 }
 
 #[test]
-fn every_alert_has_a_runbook_entry() {
-    let (rules, runbook) = (read("docs/monitoring/alerts.yml"), read("docs/troubleshooting.md"));
-    let alerts: Vec<_> = rules.lines().filter_map(|line| line.split_once("- alert: ")).collect();
+fn every_alert_has_an_action() {
+    let rules = read("docs/monitoring/alerts.yml");
+    let alerts: Vec<&str> = rules.split("- alert: ").skip(1).collect();
     assert!(!alerts.is_empty(), "found no alerts in docs/monitoring/alerts.yml");
-    for (_, alert) in alerts {
-        let row = format!("\n| `{alert}` |");
-        assert!(runbook.contains(&row), "docs/troubleshooting.md has no row for the alert {alert}");
+    for alert in alerts {
+        assert!(alert.contains(" description: "), "an alert has no description: {alert}");
+    }
+
+    for word in rules.split_whitespace().filter(|word| word.contains(".md")) {
+        let link = word.trim_end_matches('.');
+        assert!(resolves("docs/monitoring.md", link), "an alert refers to the missing {link}");
     }
 }
