@@ -20,7 +20,8 @@ use crate::netlink::rules::{self, Rule};
 use crate::netlink::tables::DefaultRoute;
 use crate::{Plan, Topology};
 
-/// Must be shorter than a new node's wait for its predecessor.
+/// How long the rules may outlast a primary, so that no late reply reaches a client untranslated. Must be shorter than
+/// a new node's wait for its predecessor.
 pub const MAX_LINGER: Duration = Duration::from_secs(5);
 
 /// A backend whose packets need special routing.

@@ -118,6 +118,7 @@ impl Entry {
         Entry { is_from_peer: true, ..Entry::new(offer, generation) }
     }
 
+    /// Unlike a reload, a restart does not show that the operator intended a change, so absent nodes must agree too.
     pub fn found_at_start(offer: Offer, history: &History) -> Entry {
         Entry { waits_for_all: true, ..Entry::new(offer, history.file_generation()) }
     }

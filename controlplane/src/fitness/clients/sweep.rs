@@ -5,6 +5,7 @@ use std::collections::{BTreeSet, VecDeque};
 use super::Client;
 use super::path::{hash_address, network_of};
 
+/// With one round per second, a pass over 4,000 networks takes about a minute.
 const CLIENTS_PER_ROUND: usize = 64;
 /// Beyond this number, a network may get several turns in a pass.
 const MAX_NETWORKS: usize = 1 << 16;
