@@ -26,6 +26,8 @@ pub struct SessionConfig {
     /// The lower and upper bounds of the retransmission timeout.
     pub retransmit_min_us: u64,
     pub retransmit_max_us: u64,
+    /// The number of sessions, including this one, that can send a log through the same NIC.
+    pub sessions_on_link: u32,
 }
 
 impl SessionConfig {
@@ -41,6 +43,7 @@ impl SessionConfig {
             confirm_delay_us: 200,
             retransmit_min_us: 1_500,
             retransmit_max_us: 12_000,
+            sessions_on_link: 1,
         }
     }
 
@@ -69,6 +72,7 @@ impl SessionConfig {
             0 < self.retransmit_min_us && self.retransmit_min_us <= self.retransmit_max_us,
             "invalid retransmit_min_us: expected 1 to retransmit_max_us"
         );
+        assert!(self.sessions_on_link > 0, "invalid sessions_on_link: expected at least 1");
     }
 }
 

@@ -1,7 +1,7 @@
 //! Limits the unconfirmed bytes to what the link delivers in a few milliseconds.
 //!
 //! Heartbeats share the queues of both NICs with the log. On a slow link, a full send window would delay them for longer
-//! than the detection timeout.
+//! than the detection timeout. All sessions of a node use the same link, so each gets a share of the fixed limits.
 
 /// The longest time that the log may spend in queues, unless the link's round trip is longer.
 const MAX_QUEUE_DELAY_US: u64 = 4_000;
@@ -10,9 +10,13 @@ const MIN_LIMIT_BYTES: u64 = 256 << 10;
 /// The limit for frames that were sent as references. If the tap fails, the link must carry all of them, which
 /// takes 8 ms at 1 Gbit/s.
 const MAX_TAPPED_BYTES: u64 = 1 << 20;
+/// The smallest share of that limit, which is one GSO segment. Unlike the other limit, it never grows.
+const MIN_TAPPED_SHARE_BYTES: u64 = 64 << 10;
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Flight {
+    min_limit_bytes: u64,
+    max_tapped_bytes: u64,
     bytes: u64,
     /// The unconfirmed bytes that were sent as references. They are not used to estimate the link's rate.
     pub(super) tapped_bytes: u64,
@@ -25,14 +29,28 @@ pub(super) struct Flight {
 }
 
 impl Flight {
+    pub(super) fn new(sessions_on_link: u32) -> Flight {
+        let sessions = u64::from(sessions_on_link);
+        Flight {
+            min_limit_bytes: MIN_LIMIT_BYTES.div_ceil(sessions),
+            max_tapped_bytes: (MAX_TAPPED_BYTES / sessions).max(MIN_TAPPED_SHARE_BYTES),
+            bytes: 0,
+            tapped_bytes: 0,
+            repaired_bytes: 0,
+            previous_bytes: 0,
+            confirmed_bytes: 0,
+            period_start_us: 0,
+        }
+    }
+
     pub(super) fn has_room(&self) -> bool {
         self.bytes + self.repaired_bytes
-            < MIN_LIMIT_BYTES.max(self.previous_bytes).max(self.confirmed_bytes)
-            && self.tapped_bytes < MAX_TAPPED_BYTES
+            < self.min_limit_bytes.max(self.previous_bytes).max(self.confirmed_bytes)
+            && self.tapped_bytes < self.max_tapped_bytes
     }
 
     pub(super) fn has_room_for_repair(&self) -> bool {
-        self.repaired_bytes < MIN_LIMIT_BYTES
+        self.repaired_bytes < self.min_limit_bytes
     }
 
     pub(super) fn on_sent(&mut self, bytes: u64) {

@@ -30,6 +30,7 @@ const CONFIG: SessionConfig = SessionConfig {
     confirm_delay_us: 200,
     retransmit_min_us: 1_000,
     retransmit_max_us: 8_000,
+    sessions_on_link: 1,
 };
 
 /// One fuzzer action, encoded in six bytes. The meaning of the fields depends on `kind`.

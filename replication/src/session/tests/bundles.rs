@@ -77,41 +77,58 @@ fn late_confirmation_does_not_count_as_a_lost_bundle() {
 }
 
 /// Saturates a link of `bytes_per_us` with an unbounded queue for 100 ms. Returns the longest time that a datagram spent
-/// in that queue, and the percentage of the link's capacity that was used.
-fn saturate(bytes_per_us: u64, rtt_us: u64) -> (u64, u64) {
+/// in that queue, and the percentage of the link's capacity that was used. Of the link's `sessions`, `busy` send.
+fn saturate(bytes_per_us: u64, rtt_us: u64, sessions: u32, busy: u32) -> (u64, u64) {
     const DURATION_US: u64 = 100_000;
-    let config = SessionConfig::for_datagrams(0, 8_972);
-    let [mut a, mut b] = Pair::new(config, LinkFaults::default(), 0).nodes;
-    b.log = ReceivedLog::new(16 << 20, config.max_batch_bytes);
-    let (mut to_a, mut to_b) =
-        (VecDeque::<(u64, Vec<u8>)>::new(), VecDeque::<(u64, Vec<u8>)>::new());
+    let defaults = SessionConfig::for_datagrams(0, 8_972);
+    let config = SessionConfig { sessions_on_link: sessions, ..defaults };
+    let mut pairs = Vec::from_iter((0..busy).map(|_| {
+        let [a, mut b] = Pair::new(config, LinkFaults::default(), 0).nodes;
+        b.log = ReceivedLog::new(16 << 20, config.max_batch_bytes);
+        (a, b, VecDeque::<(u64, Vec<u8>)>::new(), VecDeque::<(u64, Vec<u8>)>::new())
+    }));
+
     let (mut free_us, mut longest_us) = (0, 0);
     for now_us in (0..DURATION_US).step_by(50) {
-        while a.session.available_bytes() > 100_000 {
-            a.log_input(&[0; 60_000]);
-        }
-        a.session.poll_transmit(now_us, true, &a.log, NO_LOANS, &mut a.nonces, &mut |sending| {
-            longest_us = longest_us.max(free_us.max(now_us) - now_us);
-            free_us = free_us.max(now_us) + sending.datagram_bytes() as u64 / bytes_per_us;
-            to_b.push_back((free_us + rtt_us, sending.to_vec()));
-            true
-        });
-        for (queue, node) in [(&mut to_b, &mut b), (&mut to_a, &mut a)] {
-            while let Some((_, mut datagram)) = queue.pop_front_if(|(at_us, _)| *at_us <= now_us) {
-                // A retransmission after a timeout may be a duplicate.
-                let _ = node.session.receive(now_us, &mut datagram, &mut node.log);
+        for (a, b, to_a, to_b) in &mut pairs {
+            while a.session.available_bytes() > 100_000 {
+                a.log_input(&[0; 60_000]);
             }
+            let nonces = &mut a.nonces;
+            a.session.poll_transmit(now_us, true, &a.log, NO_LOANS, nonces, &mut |sending| {
+                longest_us = longest_us.max(free_us.max(now_us) - now_us);
+                free_us = free_us.max(now_us) + sending.datagram_bytes() as u64 / bytes_per_us;
+                to_b.push_back((free_us + rtt_us, sending.to_vec()));
+                true
+            });
+
+            for (queue, node) in [(&mut *to_b, &mut *b), (&mut *to_a, &mut *a)] {
+                while let Some((_, mut datagram)) = queue.pop_front_if(|(at, _)| *at <= now_us) {
+                    // A retransmission after a timeout may be a duplicate.
+                    let _ = node.session.receive(now_us, &mut datagram, &mut node.log);
+                }
+            }
+            while b.log.pop_record().is_some() {}
+            to_a.extend(b.transmit(now_us, true).into_iter().map(|datagram| (now_us, datagram)));
         }
-        while b.log.pop_record().is_some() {}
-        to_a.extend(b.transmit(now_us, true).into_iter().map(|datagram| (now_us, datagram)));
     }
-    (longest_us, b.session.counters().bytes_received * 100 / (DURATION_US * bytes_per_us))
+
+    let received: u64 = pairs.iter().map(|(_, b, ..)| b.session.counters().bytes_received).sum();
+    (longest_us, received * 100 / (DURATION_US * bytes_per_us))
 }
 
 #[test]
 fn log_fills_a_slow_link_without_building_a_long_queue() {
     for (bytes_per_us, rtt_us) in [(125, 50), (500, 50), (250, 5_000)] {
-        let (longest_us, used) = saturate(bytes_per_us, rtt_us);
+        let (longest_us, used) = saturate(bytes_per_us, rtt_us, 1, 1);
         assert!(longest_us < 10_000 && used > 75, "{bytes_per_us} B/us: {longest_us} us, {used} %");
+    }
+}
+
+#[test]
+fn queue_does_not_grow_with_the_sessions_on_a_link() {
+    for busy in [1, 8] {
+        let (longest_us, used) = saturate(125, 50, 8, busy);
+        assert!(longest_us < 10_000 && used > 75, "{busy} busy: {longest_us} us, {used} %");
     }
 }

@@ -20,6 +20,7 @@ pub fn config() -> SessionConfig {
         confirm_delay_us: 200,
         retransmit_min_us: 1_000,
         retransmit_max_us: 8_000,
+        sessions_on_link: 1,
     }
 }
 

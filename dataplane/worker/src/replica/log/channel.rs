@@ -42,10 +42,7 @@ pub(crate) struct Exchange {
 }
 
 impl Channel {
-    fn new(peer: PeerIndex, number: u16, max_datagram: usize, node: &WorkerConfig) -> Channel {
-        let ConfirmLimits { confirm_every_bytes, confirm_delay_us, .. } = node.commit;
-        let defaults = SessionConfig::for_datagrams(number, max_datagram);
-        let config = SessionConfig { confirm_every_bytes, confirm_delay_us, ..defaults };
+    fn new(peer: PeerIndex, config: SessionConfig, node: &WorkerConfig) -> Channel {
         // Leave space for several maximum-size batches, or a slow step could block the log permanently.
         let min_bytes = 4 * config.max_batch_bytes;
         let log = ReceivedLog::new(node.pending_log_bytes.max(min_bytes), config.max_batch_bytes);
@@ -56,7 +53,7 @@ impl Channel {
         let secrecy = Secrecy::Off;
         Channel {
             peer,
-            number,
+            number: config.channel,
             link,
             session,
             secrecy,
@@ -72,13 +69,14 @@ impl Channel {
     /// Reuses an idle channel if possible, because allocating one during a role change would delay clients.
     fn acquire(
         idle: &mut Vec<Channel>,
-        (peer, number): (PeerIndex, u16),
+        peer: PeerIndex,
+        config: SessionConfig,
         node: &WorkerConfig,
-        max_datagram: usize,
     ) -> Channel {
+        let SessionConfig { channel: number, max_datagram, .. } = config;
         let fits = |channel: &Channel| channel.session.config().max_datagram == max_datagram;
         let Some(index) = idle.iter().rposition(fits) else {
-            return Channel::new(peer, number, max_datagram, node);
+            return Channel::new(peer, config, node);
         };
         let mut channel = idle.swap_remove(index);
         channel.peer = peer;
@@ -117,6 +115,8 @@ pub(crate) struct ChannelOpener<'a> {
     pub log: &'a PeerLog,
     /// Maximum datagram size on the path to the peer, in bytes.
     pub max_datagram: usize,
+    /// The number of logs that this node can send, which is one for each worker in each group.
+    pub sessions_on_link: u32,
     /// Whether the NIC of the log's link can send bundles.
     pub bundles: bool,
     pub group: u8,
@@ -125,11 +125,17 @@ pub(crate) struct ChannelOpener<'a> {
 }
 
 impl ChannelOpener<'_> {
+    fn session_config(&self, number: u16) -> SessionConfig {
+        let ConfirmLimits { confirm_every_bytes, confirm_delay_us, .. } = self.node.commit;
+        let sessions_on_link = self.sessions_on_link;
+        let defaults = SessionConfig::for_datagrams(number, self.max_datagram);
+        SessionConfig { confirm_every_bytes, confirm_delay_us, sessions_on_link, ..defaults }
+    }
+
     fn channel(&mut self, number: u16) -> Channel {
-        let ChannelOpener {
-            node, protection, secrets, idle, peer, log, max_datagram, bundles, ..
-        } = self;
-        let mut channel = Channel::acquire(idle, (*peer, number), node, *max_datagram);
+        let config = self.session_config(number);
+        let ChannelOpener { node, protection, secrets, idle, peer, log, bundles, .. } = self;
+        let mut channel = Channel::acquire(idle, *peer, config, node);
         channel.secrecy = Secrecy::of(*peer, log, secrets, protection);
         let mut channel = channel.open(log, node.incarnation, protection);
         channel.session.allow_bundles(*bundles);

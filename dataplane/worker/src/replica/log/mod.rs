@@ -261,6 +261,7 @@ impl<F: Frame> WorkerLog<F> {
             peer,
             log,
             max_datagram,
+            sessions_on_link: u32::from(io.workers) * u32::from(io.ports.lan.local.layout.groups),
             bundles,
             group: *group,
             tap_secret: tap_secret.as_ref(),
