@@ -46,6 +46,8 @@ struct Collected {
     report: WorkerReport,
     /// When the least recently active worker started an iteration.
     alive_us: Option<u64>,
+    /// When any worker last received client frames, and last applied some from the log.
+    clients_us: (Option<u64>, Option<u64>),
     /// Whether the main worker has used this state again since it was read.
     reused: bool,
 }
@@ -65,6 +67,14 @@ struct Shared {
     ledger_version: AtomicU64,
     /// The only part with a lock, which is taken when the role changes.
     remembered: RememberedShards,
+}
+
+impl Shared {
+    fn clients_seen_and_logged(&self) -> (Option<u64>, Option<u64>) {
+        self.workers.iter().fold((None, None), |(seen, logged), worker| {
+            (seen.max(worker.clients_seen_us.get()), logged.max(worker.clients_logged_us.get()))
+        })
+    }
 }
 
 /// State that is written by one worker and read by the main worker.
@@ -294,7 +304,8 @@ impl Mailbox {
         let mut report = *reports.next()?;
         reports.for_each(|other| report.merge(other));
         let alive_us = self.shared.workers.iter().filter_map(|worker| worker.alive_us.get()).min();
-        Some(Collected { at_us, report, alive_us, reused: false })
+        let clients_us = self.shared.clients_seen_and_logged();
+        Some(Collected { at_us, report, alive_us, clients_us, reused: false })
     }
 
     /// Returns when the main worker must run again to read reports that it may have missed.
@@ -361,11 +372,12 @@ impl Mailbox {
     }
 
     /// Returns two timestamps: the last time a worker received client frames, and the last time one applied client
-    /// frames from the log. Main worker only.
+    /// frames from the log. With several workers, they are those of the last collection. Main worker only.
     pub fn clients_seen_and_logged(&self) -> (Option<u64>, Option<u64>) {
-        self.shared.workers.iter().fold((None, None), |(seen, logged), worker| {
-            (seen.max(worker.clients_seen_us.get()), logged.max(worker.clients_logged_us.get()))
-        })
+        match &self.collected {
+            Some(last) => last.clients_us,
+            None => self.shared.clients_seen_and_logged(),
+        }
     }
 
     pub fn remembered(&self) -> &RememberedShards {
@@ -437,6 +449,17 @@ mod tests {
         assert_eq!(poll(100), (Some(100), None));
         assert_eq!(poll(110), (Some(100), Some(150)));
         assert_eq!(poll(150), (Some(150), None));
+    }
+
+    #[test]
+    fn client_times_of_other_workers_are_read_once_per_interval() {
+        let mut mailboxes = Mailbox::all(2, 1);
+        let mut poll = |now_us| {
+            mailboxes[1].record_clients_seen(now_us);
+            mailboxes[0].collect_reports(now_us);
+            mailboxes[0].clients_seen_and_logged().0
+        };
+        assert_eq!([poll(100), poll(110), poll(150)], [Some(100), Some(100), Some(150)]);
     }
 
     #[test]
