@@ -183,5 +183,13 @@ mod tests {
         sh("ip link set guests arp off
             nft 'table inet site { chain out { type nat hook postrouting priority 100; oif lan masquerade; }; }'");
         assert_eq!(found(""), whole);
+
+        sh("nft 'flush ruleset; table ip containers {
+            chain bridge0 { ip saddr 10.1.0.0/24 oifname != docker0 masquerade; }
+            map networks { type ipv4_addr : verdict; flags interval; elements = { 10.1.0.0/25 : goto bridge0 }; }
+            chain local { ip saddr vmap @networks; }
+            map bridges { type ifname : verdict; elements = { docker0 : jump local }; }
+            chain out { type nat hook postrouting priority 100; iifname vmap @bridges; }; }'");
+        assert_eq!(found(""), "10.1.0.0..=10.1.0.127");
     }
 }

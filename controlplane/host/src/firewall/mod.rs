@@ -23,7 +23,7 @@ pub type Addresses = RangeInclusive<IpAddr>;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope {
     Everything,
-    /// Omits named sets, which can be huge, and the tables without NAT.
+    /// Omits the tables without NAT, and named sets, which can be huge. Verdict maps that lead to source NAT are read.
     Nat,
 }
 

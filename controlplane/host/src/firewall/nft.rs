@@ -1,6 +1,6 @@
 //! Parses the ruleset of nftables (libnftables-json(5)).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
@@ -9,6 +9,8 @@ use serde_json::{Value, json};
 use super::{
     BaseChain, Condition, Rule, Run, Scope, Table, Test, Verdict, addresses, flags, ports,
 };
+
+type Chains = BTreeMap<String, Vec<Rule>>;
 
 /// Reads the tables that have a base chain which is not `known` yet. nft also lists the chains of iptables-nft, but
 /// without their extensions.
@@ -26,14 +28,64 @@ pub(super) fn read(run: Run<'_>, scope: Scope, known: &[Table]) -> Vec<Table> {
         }
     });
 
-    let read_table = |((family, name), bases): ((String, String), _)| {
-        // A name in JSON cannot be mistaken for a command.
-        let command = json!({"nftables": [{"list": {"table": {"family": family, "name": name}}}]});
-        let options = if scope == Scope::Nat { "-jt" } else { "-j" };
-        let listing = run("nft", &[options, &command.to_string()]).unwrap_or_default();
-        Table { name, family, iptables: None, bases, chains: chains(&listing, scope) }
+    let read_table = |((family, name), bases): ((String, String), Vec<_>)| {
+        let chains = match scope {
+            Scope::Everything => {
+                let table = json!({"table": {"family": family, "name": name}});
+                Parser::default().chains(&request(run, "-j", &table))
+            }
+            Scope::Nat => source_nat_chains(run, &family, &name, &bases),
+        };
+        Table { name, family, iptables: None, bases, chains }
     };
     tables.into_iter().map(read_table).collect()
+}
+
+/// Lists an object. A name in JSON cannot be mistaken for a command.
+fn request(run: Run<'_>, options: &str, object: &Value) -> String {
+    let command = json!({"nftables": [{"list": object}]});
+    run("nft", &[options, &command.to_string()]).unwrap_or_default()
+}
+
+/// Reads a table without its sets, except for the verdict maps that can lead to source NAT. Docker reaches all of its
+/// masquerade rules through such a map.
+fn source_nat_chains(run: Run<'_>, family: &str, table: &str, bases: &[BaseChain]) -> Chains {
+    let listing = request(run, "-jt", &json!({"table": {"family": family, "name": table}}));
+    let mut parser = Parser { is_terse: true, ..Parser::default() };
+    let mut requested = BTreeSet::new();
+    loop {
+        let chains = parser.chains(&listing);
+        let starts = bases.iter().filter(|base| base.hook == "postrouting");
+        let reached = reachable(&chains, starts.map(|base| &*base.name).collect());
+        let uses = parser.verdict_maps.iter().filter(|(chain, _)| reached.contains(&**chain));
+        let missing = Vec::from_iter(
+            uses.map(|(_, map)| map.clone()).filter(|map| requested.insert(map.clone())),
+        );
+        if missing.is_empty() {
+            return chains;
+        }
+
+        for name in missing {
+            let map = json!({"map": {"family": family, "table": table, "name": name}});
+            for_each_object(&request(run, "-j", &map), |object| parser.add_set(&object));
+        }
+    }
+}
+
+/// Returns the chains in `pending`, and all chains that they can jump to.
+fn reachable<'a>(chains: &'a Chains, mut pending: Vec<&'a str>) -> BTreeSet<&'a str> {
+    let mut reached = BTreeSet::new();
+    while let Some(chain) = pending.pop() {
+        if !reached.insert(chain) {
+            continue;
+        }
+        for rule in chains.get(chain).into_iter().flatten() {
+            if let Verdict::Jump(target) | Verdict::Goto(target) = &rule.verdict {
+                pending.push(target);
+            }
+        }
+    }
+    reached
 }
 
 fn base_chain(chain: &Value) -> BaseChain {
@@ -49,29 +101,6 @@ fn base_chain(chain: &Value) -> BaseChain {
 /// Describes the chain whose name an object has under `key`.
 fn describe_chain(object: &Value, key: &str) -> String {
     format!("the nft chain {:?}", ["family", "table", key].map(|key| text(&object[key])).join(" "))
-}
-
-/// Returns the rules of a table by their chains. nft lists the sets before the rules.
-fn chains(listing: &str, scope: Scope) -> BTreeMap<String, Vec<Rule>> {
-    let mut parser = Parser { sets: BTreeMap::new() };
-    let mut chains: BTreeMap<String, Vec<Rule>> = BTreeMap::new();
-
-    for_each_object(listing, |object| match tagged(&object) {
-        ("set" | "map", set) if scope == Scope::Everything => {
-            parser.sets.insert(text(&set["name"]), set.get("elem").cloned().unwrap_or(json!([])));
-        }
-        ("rule", rule) => {
-            let label = format!(
-                "the rule with handle {} in {}",
-                rule["handle"],
-                describe_chain(rule, "chain")
-            );
-            let rules = parser.rules(&label, list(&rule["expr"]));
-            chains.entry(text(&rule["chain"])).or_default().extend(rules);
-        }
-        _ => {}
-    });
-    chains
 }
 
 /// Parses one object at a time. As a whole, the listing of a large ruleset would take hundreds of MiB.
@@ -111,12 +140,46 @@ impl<'de, F: FnMut(Value)> DeserializeSeed<'de> for &mut Objects<F> {
     }
 }
 
+#[derive(Default)]
 struct Parser {
+    /// The table's listing omits the elements of sets.
+    is_terse: bool,
     /// The elements of the named sets and maps.
     sets: BTreeMap<String, Value>,
+    /// Each chain that uses a named verdict map, with the name of the map.
+    verdict_maps: BTreeSet<(String, String)>,
 }
 
 impl Parser {
+    /// Returns the rules of a table by their chains. nft lists the sets before the rules.
+    fn chains(&mut self, listing: &str) -> Chains {
+        let mut chains = Chains::new();
+        for_each_object(listing, |object| match tagged(&object) {
+            ("rule", rule) => {
+                let (chain, statements) = (text(&rule["chain"]), list(&rule["expr"]));
+                let maps =
+                    statements.iter().filter_map(|statement| set_name(&statement["vmap"]["data"]));
+                self.verdict_maps.extend(maps.map(|map| (chain.clone(), map.into())));
+
+                let label = format!(
+                    "the rule with handle {} in {}",
+                    rule["handle"],
+                    describe_chain(rule, "chain")
+                );
+                chains.entry(chain).or_default().extend(self.rules(&label, statements));
+            }
+            _ if !self.is_terse => self.add_set(&object),
+            _ => {}
+        });
+        chains
+    }
+
+    fn add_set(&mut self, object: &Value) {
+        if let ("set" | "map", set) = tagged(object) {
+            self.sets.insert(text(&set["name"]), set.get("elem").cloned().unwrap_or(json!([])));
+        }
+    }
+
     /// Returns one rule for each verdict, of which a verdict map has several.
     fn rules(&self, label: &str, statements: &[Value]) -> Vec<Rule> {
         let rule = |verdict, conditions| Rule { label: label.into(), verdict, conditions };
@@ -218,11 +281,15 @@ impl Parser {
 
     /// Returns the elements of a set or a map, or else the value itself.
     fn elements<'a>(&'a self, value: &'a Value) -> Option<&'a [Value]> {
-        let Some(name) = value.as_str().and_then(|text| text.strip_prefix('@')) else {
+        let Some(name) = set_name(value) else {
             return Some(list(value.get("set").or(value.get("|")).unwrap_or(value)));
         };
         self.sets.get(name).map(list)
     }
+}
+
+fn set_name(value: &Value) -> Option<&str> {
+    value.as_str()?.strip_prefix('@')
 }
 
 fn verdict(statement: &Value) -> Option<Verdict> {
