@@ -8,6 +8,7 @@ use rustix::event::{PollFd, PollFlags, poll};
 use rustix::io::Errno;
 use rustix::net::{self, RecvFlags};
 
+use super::gateways::is_advertised_default;
 use super::{messages, subscribe};
 
 /// Every event about a table, a chain or a rule contains the table's name.
@@ -28,6 +29,8 @@ pub struct Changed {
     pub interfaces: bool,
     /// Routes, routing rules, tc filters and sysctls.
     pub settings: bool,
+    /// The default routes from IPv6 router advertisements.
+    pub routers: bool,
     /// Any table, chain or rule, but not the elements of a set.
     pub firewall: bool,
     pub own_table: bool,
@@ -60,13 +63,18 @@ impl HostEvents {
         let _interrupted = poll(&mut descriptors, Some(&timeout.try_into().unwrap_or_default()));
 
         let mut changed = Changed::default();
-        let has_lost = receive(&self.routing, |kind, _| match kind {
+        let has_lost = receive(&self.routing, |kind, message| match kind {
             libc::RTM_NEWLINK | libc::RTM_DELLINK | libc::RTM_NEWADDR | libc::RTM_DELADDR => {
                 changed.interfaces = true;
+            }
+            libc::RTM_NEWROUTE | libc::RTM_DELROUTE => {
+                changed.settings = true;
+                changed.routers |= is_advertised_default(message);
             }
             _ => changed.settings = true,
         });
         changed.interfaces |= has_lost;
+        changed.routers |= has_lost;
 
         let has_lost = receive(&self.nftables, |kind, message| {
             if i32::from(kind & 0xff) <= libc::NFT_MSG_DELRULE {

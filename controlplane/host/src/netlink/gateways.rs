@@ -1,5 +1,6 @@
 //! Finds a route's gateways, tests them through the kernel's neighbor cache, and makes the host leave a dead IPv6 router.
 
+use std::io;
 use std::net::IpAddr;
 
 use controlplane::fitness::rounds::GatewayEntry;
@@ -13,7 +14,7 @@ use netlink_packet_route::route::{
 };
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage as Message};
 
-use super::{Route, dump, family_and_length, request, route_to};
+use super::{HEADER_LEN, Route, dump, family_and_length, request, route_to};
 
 /// The unit of the times in a neighbor entry, which is 1 / `USER_HZ`.
 const TICK_US: u64 = 10_000;
@@ -122,25 +123,34 @@ pub fn look_up(interface: u32, address: IpAddr) -> Option<Cached> {
     (state != NeighbourState::None).then_some(cached)
 }
 
-/// Deletes the advertised default routes through routers that do not respond, provided that another router does. The
-/// next advertisement restores a route.
-///
-/// A host selects a reachable router by itself (RFC 4861 6.3.6), but Linux stops doing so while it forwards.
-pub fn leave_dead_routers() {
+/// Returns whether a route message is about a default route from an IPv6 router advertisement.
+pub(super) fn is_advertised_default(message: &[u8]) -> bool {
+    // A router has hundreds of thousands of other routes, so this reads only the header.
+    let header = message.get(HEADER_LEN..).and_then(<[u8]>::first_chunk);
+    header.is_some_and(|&[family, prefix_length, _, _, _, protocol]| {
+        AddressFamily::from(family) == AddressFamily::Inet6
+            && prefix_length == 0
+            && RouteProtocol::from(protocol) == RouteProtocol::Ra
+    })
+}
+
+/// Lists the default routes from IPv6 router advertisements. The kernel walks all of its IPv6 routes for that.
+pub fn advertised_routes() -> io::Result<Vec<RouteMessage>> {
     let mut all = RouteMessage::default();
     all.header.address_family = AddressFamily::Inet6;
-    let advertised = |bytes: &Vec<u8>| match NetlinkMessage::deserialize(bytes).ok()?.payload {
-        NetlinkPayload::InnerMessage(Message::NewRoute(route))
-            if route.header.destination_prefix_length == 0
-                && route.header.protocol == RouteProtocol::Ra =>
-        {
-            Some(route)
-        }
+    let parse = |bytes: &Vec<u8>| match NetlinkMessage::deserialize(bytes).ok()?.payload {
+        NetlinkPayload::InnerMessage(Message::NewRoute(route)) => Some(route),
         _ => None,
     };
-    let routes = Vec::from_iter(
-        dump(Message::GetRoute(all)).unwrap_or_default().iter().filter_map(advertised),
-    );
+    let all = dump(Message::GetRoute(all))?;
+    Ok(all.iter().filter(|bytes| is_advertised_default(bytes)).filter_map(parse).collect())
+}
+
+/// Deletes those of the [advertised routes](advertised_routes) whose routers do not respond, provided that another
+/// router does. The next advertisement restores a route.
+///
+/// A host selects a reachable router by itself (RFC 4861 6.3.6), but Linux stops doing so while it forwards.
+pub fn leave_dead_routers(routes: &[RouteMessage]) {
     if routes.len() < 2 {
         return;
     }
@@ -149,9 +159,9 @@ pub fn leave_dead_routers() {
         responds(route.interface, route.gateway?)
     };
     let states = Vec::from_iter(routes.iter().map(state));
-    for (route, state) in routes.into_iter().zip(&states) {
+    for (route, state) in routes.iter().zip(&states) {
         if *state == Some(false) && states.contains(&Some(true)) {
-            let _retried = request(Message::DelRoute(route), NLM_F_ACK);
+            let _retried = request(Message::DelRoute(route.clone()), NLM_F_ACK);
         }
     }
 }

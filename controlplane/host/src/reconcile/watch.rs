@@ -36,11 +36,16 @@ fn watch(events: &HostEvents, notify: &SyncSender<()>) -> ! {
     let mut reads_table = true;
     let mut pause = SETTLING_TIME;
     let mut due = Instant::now();
+    let mut routers = None;
 
     loop {
         let seen = events.wait(due.saturating_duration_since(Instant::now()));
         if seen.firewall || seen.interfaces {
             let _pending = notify.try_send(());
+        }
+
+        if seen.routers {
+            routers = None;
         }
 
         let started = Instant::now();
@@ -59,7 +64,8 @@ fn watch(events: &HostEvents, notify: &SyncSender<()>) -> ! {
         // With the switch for all interfaces, the kernel no longer leaves a dead router by itself.
         let watches_routers = record::recorded().ipv6;
         if watches_routers {
-            gateways::leave_dead_routers();
+            routers = routers.or_else(|| gateways::advertised_routes().ok());
+            gateways::leave_dead_routers(routers.as_deref().unwrap_or_default());
         }
         let interval = if reads_table || watches_routers { RETRY_INTERVAL } else { INTERVAL };
         due = Instant::now() + interval;
