@@ -152,5 +152,6 @@ const uint64_t shim_rx_offload_tcp_lro = RTE_ETH_RX_OFFLOAD_TCP_LRO;
 const uint64_t shim_rx_offload_scatter = RTE_ETH_RX_OFFLOAD_SCATTER;
 const uint64_t shim_tx_offload_tcp_tso = RTE_ETH_TX_OFFLOAD_TCP_TSO;
 const uint64_t shim_tx_offload_multi_segs = RTE_ETH_TX_OFFLOAD_MULTI_SEGS;
+const uint32_t shim_dev_intr_rmv = RTE_ETH_DEV_INTR_RMV;
 const uint64_t shim_rss_tcp = RTE_ETH_RSS_TCP;
 const uint64_t shim_rss_udp = RTE_ETH_RSS_UDP;

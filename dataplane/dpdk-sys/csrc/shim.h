@@ -92,6 +92,7 @@ extern const uint64_t shim_rx_offload_tcp_lro;
 extern const uint64_t shim_rx_offload_scatter;
 extern const uint64_t shim_tx_offload_tcp_tso;
 extern const uint64_t shim_tx_offload_multi_segs;
+extern const uint32_t shim_dev_intr_rmv;
 extern const uint64_t shim_rss_tcp;
 extern const uint64_t shim_rss_udp;
 

@@ -3,7 +3,7 @@
 use dpdk_sys as sys;
 
 use super::quirks::{Function, Quirks, driver_name};
-use super::{ENOTSUP, LongFrames, OpenPort, Steering, try_step};
+use super::{ENOTSUP, LongFrames, OpenPort, Steering, reset, try_step};
 use crate::error::PortError;
 use crate::mempool::{Mempool, MempoolConfig};
 use crate::system;
@@ -153,6 +153,7 @@ pub(super) fn configure(
     conf.rxmode.offloads = rx | vlan_filter;
     conf.txmode.offloads = tx;
     conf.intr_conf.set_rxq(interrupts.into());
+    conf.intr_conf.set_rmv(reset::reports_removal(info).into());
     conf.rxmode.mtu = u32::from(config.mtu).min(max_mtu);
     let long = request_tso_and_lro(info, offloads, long, &mut conf);
     if offloads.rss {
@@ -173,7 +174,7 @@ pub(super) fn configure(
     if u32::from(config.mtu) <= max_mtu && open.bond.is_none() {
         set_mtu(open, config)?;
     }
-    set_up_queues(open, config, pool)?;
+    set_up_queues(open, info, config, pool)?;
 
     let filters_vlans = vlan_filter != 0;
     Ok(Configured {
@@ -186,7 +187,12 @@ pub(super) fn configure(
     })
 }
 
-fn set_up_queues(open: &OpenPort, config: &PortConfig, pool: &Mempool) -> Result<(), PortError> {
+fn set_up_queues(
+    open: &OpenPort,
+    info: &sys::rte_eth_dev_info,
+    config: &PortConfig,
+    pool: &Mempool,
+) -> Result<(), PortError> {
     let (device, id) = (config.name(), open.id);
     let (mut rx, mut tx) = (config.rx_descriptors, config.tx_descriptors);
     // SAFETY: the port is configured, and `rx` and `tx` are valid for writes.
@@ -195,13 +201,16 @@ fn set_up_queues(open: &OpenPort, config: &PortConfig, pool: &Mempool) -> Result
     })?;
     // SAFETY: the call has no preconditions. A negative result means any socket.
     let socket = unsafe { sys::rte_eth_dev_socket_id(id) } as u32;
+
+    // By default, a full queue of `ixgbe`, `igb` or `igc` blocks all others, including the one with the heartbeats.
+    let mut rx_conf = info.default_rxconf;
+    rx_conf.rx_drop_en |= u8::from(config.queues > 1);
     for queue in 0..config.queues {
-        // SAFETY: the port is configured with this many queues, a null queue configuration selects the driver's
-        // defaults, and the pool is never freed.
+        // SAFETY: the port is configured with this many queues, and the pool is never freed.
         try_step(device, "receive queue setup", || unsafe {
-            sys::rte_eth_rx_queue_setup(id, queue, rx, socket, std::ptr::null(), pool.as_ptr())
+            sys::rte_eth_rx_queue_setup(id, queue, rx, socket, &rx_conf, pool.as_ptr())
         })?;
-        // SAFETY: as above.
+        // SAFETY: as above. A null queue configuration selects the driver's defaults.
         try_step(device, "transmit queue setup", || unsafe {
             sys::rte_eth_tx_queue_setup(id, queue, tx, socket, std::ptr::null())
         })?;

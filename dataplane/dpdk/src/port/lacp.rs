@@ -71,7 +71,7 @@ impl Port {
         let (mut working, mut silent) = (0, 0);
         for (index, (member, activity)) in bond.members.iter().zip(&mut self.activity).enumerate() {
             // The counters of a device that was reset cannot be read.
-            let stats = stats::stats(member.id, &self.device).unwrap_or_default();
+            let stats = stats::stats(member, &self.device).unwrap_or_default();
             activity.record(stats.rx_packets + stats.rx_missed + stats.rx_no_mbuf);
 
             // SAFETY: both ports are open.

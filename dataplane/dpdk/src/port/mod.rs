@@ -341,11 +341,10 @@ impl Port {
 
     /// Returns the device's counters since it was started.
     pub fn stats(&self) -> Result<Stats, PortError> {
-        let id = match &self.handle {
-            Handle::Ethdev(open) => open.id,
-            Handle::Kernel(interface) => return Ok(interface.stats()),
-        };
-        stats::stats(id, &self.device)
+        match &self.handle {
+            Handle::Ethdev(open) => stats::stats(open, &self.device),
+            Handle::Kernel(interface) => Ok(interface.stats()),
+        }
     }
 
     pub fn xstats(&self) -> Result<Vec<(String, u64)>, PortError> {

@@ -43,6 +43,8 @@ pub(super) struct Quirks {
     pub broken_tso: bool,
     /// `igb` does not translate the entries of an RSS table, although the 82575 expects the queue in bits 6 and 7.
     pub raw_rss_entries: bool,
+    /// `ixgbe` counts the frames that a full queue drops as errors of that queue, and not as missed.
+    pub misses_are_queue_errors: bool,
     /// `mlx5` can shrink its RSS table to one entry per queue when it is configured. An update resizes the table.
     pub resizes_rss_table: bool,
     /// `netvsc` advertises UDP hashing, but never requests it from the host.
@@ -65,6 +67,7 @@ impl Quirks {
             power_of_two_queues: driver == "net_vmxnet3",
             broken_tso: matches!(driver, "net_ionic_pci" | "net_gve" | "net_netvsc"),
             raw_rss_entries: driver == "net_e1000_igb",
+            misses_are_queue_errors: driver == "net_ixgbe",
             resizes_rss_table: driver.starts_with("mlx5"),
             ignores_udp_hashing: driver == "net_netvsc",
             no_link_callbacks: matches!(driver, "net_tap" | "net_e1000_em"),

@@ -10,9 +10,13 @@ use super::{Handle, OpenPort, Port, try_step};
 use crate::eal::Eal;
 use crate::error::PortError;
 
-/// The second event follows a failed attempt of the driver to recover by itself.
-const EVENTS: [sys::rte_eth_event_type; 2] =
-    [sys::RTE_ETH_EVENT_INTR_RESET, sys::RTE_ETH_EVENT_RECOVERY_FAILED];
+/// The second event follows a failed attempt of the driver to recover by itself. `mlx4` and `mlx5` report a fatal
+/// error as a removal.
+const EVENTS: [sys::rte_eth_event_type; 3] = [
+    sys::RTE_ETH_EVENT_INTR_RESET,
+    sys::RTE_ETH_EVENT_RECOVERY_FAILED,
+    sys::RTE_ETH_EVENT_INTR_RMV,
+];
 
 static WAS_RESET: [AtomicBool; sys::RTE_MAX_ETHPORTS as usize] =
     [const { AtomicBool::new(false) }; sys::RTE_MAX_ETHPORTS as usize];
@@ -42,6 +46,12 @@ impl OpenPort {
     pub(super) fn was_reset(&self) -> bool {
         WAS_RESET[usize::from(self.id)].load(Ordering::Relaxed)
     }
+}
+
+/// Returns whether the device can report its removal. It does so only if its configuration requests that.
+pub(super) fn reports_removal(info: &sys::rte_eth_dev_info) -> bool {
+    // SAFETY: the pointer is null or refers to the flags of an attached port. The shim constant is never written.
+    unsafe { info.dev_flags.as_ref().is_some_and(|flags| flags & sys::shim_dev_intr_rmv != 0) }
 }
 
 pub(super) fn watch(open: &OpenPort, device: &str) -> Result<(), PortError> {

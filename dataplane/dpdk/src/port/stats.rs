@@ -4,7 +4,8 @@ use std::ffi::CStr;
 
 use dpdk_sys as sys;
 
-use super::try_step;
+use super::quirks::{Quirks, driver_name};
+use super::{OpenPort, dev_info, try_step};
 use crate::error::PortError;
 
 /// The counters common to all devices. Those that a driver does not maintain remain zero.
@@ -22,14 +23,23 @@ pub struct Stats {
     pub tx_errors: u64,
 }
 
-pub(super) fn stats(id: u16, device: &str) -> Result<Stats, PortError> {
+pub(super) fn stats(open: &OpenPort, device: &str) -> Result<Stats, PortError> {
+    let has_quirk = |port: &OpenPort| {
+        dev_info(port.id, device)
+            .is_ok_and(|info| Quirks::of(&driver_name(&info)).misses_are_queue_errors)
+    };
     let mut stats = sys::rte_eth_stats::default();
     // SAFETY: the port is open, and `stats` is valid for writes.
-    try_step(device, "reading the counters", || unsafe { sys::rte_eth_stats_get(id, &mut stats) })?;
+    try_step(device, "reading the counters", || unsafe {
+        sys::rte_eth_stats_get(open.id, &mut stats)
+    })?;
+
+    let queue_errors: u64 = stats.q_errors.iter().sum();
+    let are_misses = queue_errors > 0 && open.devices().iter().all(has_quirk);
     Ok(Stats {
         rx_packets: stats.ipackets,
         rx_bytes: stats.ibytes,
-        rx_missed: stats.imissed,
+        rx_missed: stats.imissed + if are_misses { queue_errors } else { 0 },
         rx_errors: stats.ierrors,
         rx_no_mbuf: stats.rx_nombuf,
         tx_packets: stats.opackets,
