@@ -81,7 +81,7 @@ fn bind(cflags: &[String]) {
         .allowlist_function("rte_eth_(promiscuous|allmulticast)_(enable|disable)")
         .allowlist_function("rte_eth_(macaddr_get|x?stats_get|xstats_get_names)")
         .allowlist_var("shim_.*|RTE_LOG_.*|RTE_MBUF_F_((RX|TX)_.*|EXTERNAL|INDIRECT)")
-        .allowlist_var("RTE_ETH_MQ_RX_RSS|RTE_MAX_ETHPORTS")
+        .allowlist_var("RTE_ETH_MQ_RX_RSS|RTE_MAX_ETHPORTS|RTE_VER_(YEAR|MONTH)")
         .allowlist_type("shim_mbuf|rte_eth_(conf|stats|xstat.*|dev_info)|rte_eth_rx_mq_mode")
         .blocklist_type("rte_mbuf")
         .raw_line("pub type rte_mbuf = shim_mbuf;")

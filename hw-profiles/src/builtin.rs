@@ -70,10 +70,13 @@ pub fn builtin() -> Vec<Profile> {
     names().map(|name| load(name, None).expect("built-in profiles are valid")).collect()
 }
 
-/// Returns the name of the built-in profile for a PCI NIC, if any. Other NICs can be used through their kernel
-/// interface with the `packet_socket` profile.
-pub fn for_nic(id: PciId) -> Option<&'static str> {
-    names().find(|name| load(name, None).is_ok_and(|profile| profile.pci_ids.contains(&id)))
+/// Returns the name of the built-in profile for a PCI NIC, if the DPDK release of that year and month supports it.
+/// Other NICs can be used through their kernel interface with the `packet_socket` profile.
+pub fn for_nic(id: PciId, dpdk: (u32, u32)) -> Option<&'static str> {
+    let supports = |profile: Profile| {
+        profile.pci_ids.contains(&id) || dpdk >= (24, 11) && profile.pci_ids_2411.contains(&id)
+    };
+    names().find(|name| load(name, None).is_ok_and(supports))
 }
 
 /// Loads the profile `name` and overrides its keys with those in `override_file`. The name of a driver, such as

@@ -19,6 +19,9 @@ pub struct Profile {
     /// The PCI devices that the DPDK 22.11 driver supports.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub pci_ids: Vec<PciId>,
+    /// The further devices that the DPDK 24.11 driver supports.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub pci_ids_2411: Vec<PciId>,
     pub eal: Eal,
     pub device: Device,
     pub queues: Queues,

@@ -97,7 +97,7 @@ fn tso_is_off_where_the_driver_breaks_it() {
 fn each_pci_id_has_one_profile() {
     let mut owners = HashMap::new();
     for profile in builtin() {
-        for id in profile.pci_ids {
+        for id in [profile.pci_ids, profile.pci_ids_2411].concat() {
             let previous = owners.insert(id, profile.name.clone());
             assert_eq!(previous, None, "{id} is also listed in profile {}", profile.name);
         }
@@ -112,8 +112,17 @@ fn each_pci_id_has_one_profile() {
         ("1af4:1041", Some("virtio")),
         ("10ec:8168", None),
     ] {
-        assert_eq!(for_nic(id.parse().unwrap()), name, "{id}");
+        assert_eq!(for_nic(id.parse().unwrap(), (22, 11)), name, "{id}");
     }
+}
+
+#[test]
+fn newer_nic_has_a_profile_only_with_a_dpdk_that_supports_it() {
+    let e830 = "8086:12d3".parse().unwrap();
+    assert_eq!(
+        [(22, 11), (23, 11), (24, 11)].map(|dpdk| for_nic(e830, dpdk)),
+        [None, None, Some("ice")]
+    );
 }
 
 #[test]

@@ -112,7 +112,7 @@ fn pci_profile(device: &Path) -> Option<&'static str> {
     let class = read(device, "class")?;
     let is_nic = class.starts_with("0x0200") || class.starts_with("0x0207");
     let id = PciId::from_sysfs(&read(device, "vendor")?, &read(device, "device")?)?;
-    is_nic.then(|| hw_profiles::for_nic(id).unwrap_or(WITHOUT_DPDK))
+    is_nic.then(|| hw_profiles::for_nic(id, dpdk::RELEASE).unwrap_or(WITHOUT_DPDK))
 }
 
 /// Returns the profile of a VMBus device, or `None` if it is not a NIC.

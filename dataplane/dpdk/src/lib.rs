@@ -61,3 +61,6 @@ pub use shared::map_shared;
 pub use system::KERNEL_DRIVERS;
 pub use thread::{ThreadRegistration, use_batch_scheduling};
 pub use wiping::WipingAllocator;
+
+/// The year and month of the DPDK release that this build uses, such as `(22, 11)`.
+pub const RELEASE: (u32, u32) = (dpdk_sys::RTE_VER_YEAR, dpdk_sys::RTE_VER_MONTH);
