@@ -48,6 +48,7 @@ use worker_config::PoolCheck;
 pub use cluster::groups::GroupBy;
 pub use cluster::size::Size;
 pub use error::{ConfigError, Problem, printable};
+pub use node::cores::shards_for_cores;
 pub use node::host::Host;
 pub use node::keys::KeySource;
 pub use node::networks::{Network, Route};
@@ -360,7 +361,8 @@ pub fn parse_replacement(
     let config = validate::validate(&file, host, base, profiles).map_err(invalid)?;
     let found = pools::standby::warnings(&config.cluster.pools)
         .chain(pools::warnings(&config.cluster.pools))
-        .chain(counts::reload_warning(&config.cluster));
+        .chain(counts::reload_warning(&config.cluster))
+        .chain(node::cores::idle_warning(config.node.cores.len(), config.cluster.shards));
     warnings.extend(found.map(|warning| format!("{}: {warning}", path.display())));
     let nonfatal = config.nonfatal.into_iter().map(|problem| problem.located(&lines)).collect();
     Ok(NodeConfig { nonfatal, source: Source::new(installed, text), ..config })

@@ -116,7 +116,7 @@ fn cross_check(
     let long_enough = lone_start_ms >= cluster.detection_timeout_ms * 10;
     check.require(long_enough, "node.lone_start_ms", message, hint);
 
-    node::check_cores(cluster, node, check);
+    node::cores::check(cluster, node, check);
     conflicts::check(file, cluster, node, register, check);
     groups::cross_check(cluster, check);
     node::check_backup_timeout(cluster, node, register, check);

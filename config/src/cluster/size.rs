@@ -24,7 +24,9 @@ impl Size {
         word.and_then(|word| check.choice("cluster.size", word, &choices)).unwrap_or_default()
     }
 
-    pub(crate) fn shards(self) -> u16 {
+    /// Returns the default of `cluster.shards`.
+    #[must_use]
+    pub fn shards(self) -> u16 {
         match self {
             Size::Small => 4,
             Size::Large => 16,

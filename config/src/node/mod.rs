@@ -1,12 +1,13 @@
 //! Validates `[node]` and `[peer]`, which describe this machine and its view of the others.
 
+pub(crate) mod cores;
 pub(crate) mod host;
 pub(crate) mod keys;
 pub(crate) mod networks;
 pub(crate) mod ports;
 pub(crate) mod profiles;
 
-use std::{collections::HashSet, path::Path};
+use std::path::Path;
 
 use contract::Credential;
 
@@ -156,17 +157,4 @@ fn peer(section: &PeerSection, key: &str, check: &mut Checker) -> Option<Peer> {
     let link = section.link.0.iter().map(|link| check.parse(&key, link, ADDRESS));
     let links: Option<Vec<_>> = link.collect();
     Some(Peer { name, lan: lan?, links: links? })
-}
-
-pub fn check_cores(cluster: &Cluster, node: &Node, check: &mut Checker) {
-    let hint = "expected at least one core number, e.g. cores = [1]";
-    check.require(!node.cores.is_empty(), "node.cores", "is empty", hint);
-    let mut seen = HashSet::new();
-    for core in &node.cores {
-        let message = format!("core {core} is listed twice");
-        check.require(seen.insert(core), "node.cores", message, "give each worker its own core");
-    }
-    let message = format!("{} cores but only {} shards", node.cores.len(), cluster.shards);
-    let hint = "raise cluster.shards (on both nodes) or list fewer cores";
-    check.require(node.cores.len() <= usize::from(cluster.shards), "node.cores", message, hint);
 }

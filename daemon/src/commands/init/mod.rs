@@ -28,6 +28,8 @@ use crate::{
 };
 
 const VOTER_PORT: u16 = 7500;
+/// The share of the default `cluster.buffer_mib` that a shard of a large cluster has.
+const BUFFER_MIB_PER_SHARD: u16 = 16;
 /// With this timeout, a takeover ends before Linux retransmits for the second time. A pair without
 /// a witness keeps the longer default, because a false takeover could give it two primaries.
 const TIMEOUT_WITH_WITNESS_MS: u32 = 300;
@@ -278,6 +280,7 @@ fn cluster_tables(
     } else {
         ""
     };
+    let shards = shard_keys(args.cores.len().max(1));
     let forward = !args.relay;
     let forwarder = if args.lan.is_some() { "The node" } else { "The kernel" };
 
@@ -295,7 +298,7 @@ vip = {vips}
 detection_timeout_ms = {timeout_ms}
 # Room for 100,000 clients. Each backend can take about 60,000 per VIP; see sizing.md.
 size = "large"
-
+{shards}
 [[cluster.service]]
 name = "port-{port}"
 kind = "relay"
@@ -312,6 +315,19 @@ backend = [
 {backends}]
 "#
     ))
+}
+
+/// Returns the keys that this many cores need in addition to `size = "large"`.
+fn shard_keys(cores: usize) -> String {
+    let shards = config::shards_for_cores(cores);
+    if shards == config::Size::Large.shards() {
+        return String::new();
+    }
+    format!(
+        "# These shards keep {cores} cores busy. Changing their number needs a full stop.\n\
+         shards = {shards}\nbuffer_mib = {}\n",
+        shards * BUFFER_MIB_PER_SHARD
+    )
 }
 
 /// Returns the address that `--address` has chosen, or else one from which `peer` can be reached.

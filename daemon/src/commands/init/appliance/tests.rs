@@ -49,6 +49,22 @@ fn init(machine: &Machine, options: &str) -> anyhow::Result<String> {
     Ok(text)
 }
 
+#[test]
+fn many_cores_get_enough_shards() {
+    let machine = machine();
+    machine.write("sys/devices/system/cpu/online", "0-15");
+    let text = init(&machine, "--lan eth1 --link eth2 --cores 1,2,3,4,5,6,7,8,9,10,11,12").unwrap();
+    let warnings = |text: &str| {
+        let mut warnings = Vec::new();
+        config::parse(text, Path::new("node.toml"), &mut warnings).unwrap();
+        warnings.concat()
+    };
+    assert_eq!(warnings(&text), "");
+    assert_eq!(parse(&text).cluster.buffer_mib, 512);
+    let fewer = text.replace("shards = 32\n", "");
+    assert!(warnings(&fewer).contains("12 cores carry no more traffic than 8"));
+}
+
 /// `tests/docs` applies the manual's examples to the files on these pages.
 #[test]
 fn guides_show_the_files_that_init_writes() {
