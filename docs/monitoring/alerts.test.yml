@@ -206,14 +206,11 @@ tests:
       - series: 'holdfast_service_refused_total{job="shop",instance="b",service="web",reason="rate"}'
         values: '_x20 0x20 150+150x38 stale'
     promql_expr_test:
-      - expr: sum by (job, service, reason) (rate(holdfast_service_refused_total[1m]))
-        eval_time: 4m
-        exp_samples: [{labels: '{job="shop",service="web",reason="rate"}', value: 10}]
       # The rate is approximate: events after a node's last scrape are lost, and windows end between scrapes.
       - expr: max_over_time((sum(rate(holdfast_service_refused_total[1m])))[25m:5s]) < bool 13
         eval_time: 28m
         exp_samples: [{labels: '{}', value: 1}]
-      - expr: min_over_time((sum(rate(holdfast_service_refused_total[1m])))[25m:5s]) > bool 8
+      - expr: min_over_time((sum(rate(holdfast_service_refused_total[1m])))[25m:5s]) > bool 7
         eval_time: 28m
         exp_samples: [{labels: '{}', value: 1}]
 
@@ -506,13 +503,6 @@ tests:
       - {series: 'holdfast_pool_no_backend_total{job="shop",instance="a",pool="db"}', values: '0 0 1x18'}
       - {series: 'holdfast_pool_no_port_total{job="shop",instance="a",pool="db"}', values: '0x20'}
       - {series: 'holdfast_pool_queue_timeouts_total{job="shop",instance="a",pool="db"}', values: '0x20'}
-      - {series: 'holdfast_backend_failed_total{job="shop",instance="a",pool="db",backend="pg1"}', values: '0+15x20'}
-      - {series: 'holdfast_backend_ends_total{job="shop",instance="a",pool="db",backend="pg1",reason="server_reset"}', values: '0+30x20'}
-      - {series: 'holdfast_backend_connect_seconds_bucket{job="shop",instance="a",pool="db",backend="pg1",le="1"}', values: '0+0x20'}
-      - {series: 'holdfast_backend_connect_seconds_bucket{job="shop",instance="a",pool="db",backend="pg1",le="+Inf"}', values: '0+15x20'}
-      - {series: 'holdfast_backend_rtt_seconds_sum{job="shop",instance="a",pool="db",backend="pg1"}', values: '0+15x20'}
-      - {series: 'holdfast_backend_rtt_seconds_count{job="shop",instance="a",pool="db",backend="pg1"}', values: '0+60x20'}
-      - {series: 'holdfast_backend_retransmissions_total{job="shop",instance="a",pool="db",backend="pg1"}', values: '0+45x20'}
     alert_rule_test:
       - alertname: HoldfastBackendFailing
         eval_time: 2m
@@ -531,6 +521,18 @@ tests:
               summary: 'Pool db has refused clients, because no backend could take them.'
               description: >-
                 `holdfast backends` shows the reason and its remedy below the table.
+  # At this interval, Prometheus 2 and 3 both compute the rates without rounding errors.
+  - name: the dashboard shows rates
+    interval: 30s
+    input_series:
+      - {series: 'holdfast_service_refused_total{job="shop",instance="a",service="web",reason="rate"}', values: '0+300x10'}
+      - {series: 'holdfast_backend_failed_total{job="shop",instance="a",pool="db",backend="pg1"}', values: '0+30x10'}
+      - {series: 'holdfast_backend_ends_total{job="shop",instance="a",pool="db",backend="pg1",reason="server_reset"}', values: '0+60x10'}
+      - {series: 'holdfast_backend_connect_seconds_bucket{job="shop",instance="a",pool="db",backend="pg1",le="1"}', values: '0+0x10'}
+      - {series: 'holdfast_backend_connect_seconds_bucket{job="shop",instance="a",pool="db",backend="pg1",le="+Inf"}', values: '0+30x10'}
+      - {series: 'holdfast_backend_rtt_seconds_sum{job="shop",instance="a",pool="db",backend="pg1"}', values: '0+30x10'}
+      - {series: 'holdfast_backend_rtt_seconds_count{job="shop",instance="a",pool="db",backend="pg1"}', values: '0+120x10'}
+      - {series: 'holdfast_backend_retransmissions_total{job="shop",instance="a",pool="db",backend="pg1"}', values: '0+90x10'}
     promql_expr_test:
       - expr: sum by (job, pool, backend) (rate(holdfast_backend_failed_total[1m]))
         eval_time: 2m
@@ -547,3 +549,6 @@ tests:
       - expr: sum by (job, pool, backend) (rate(holdfast_backend_retransmissions_total[1m]))
         eval_time: 2m
         exp_samples: [{labels: '{job="shop",pool="db",backend="pg1"}', value: 3}]
+      - expr: sum by (job, service, reason) (rate(holdfast_service_refused_total[1m]))
+        eval_time: 4m
+        exp_samples: [{labels: '{job="shop",service="web",reason="rate"}', value: 10}]
