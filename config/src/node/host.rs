@@ -75,6 +75,10 @@ fn check_keys(NodeFile { node, peer, .. }: &NodeFile, check: &mut Checker) {
     }
     expect("node.profile", !node.profile.is_empty(), false);
     expect("node.lan", node.lan.is_some(), false);
+    if let Some(lan) = node.lan.as_ref().filter(|_| !is_host) {
+        expect("node.lan.device", !lan.device.0.is_empty(), false);
+        expect("node.lan.address", !lan.address.0.is_empty(), false);
+    }
     expect("node.link", !node.link.0.is_empty(), false);
     for (index, section) in peer.0.iter().enumerate() {
         let key = peer_key(index, peer.0.len());
@@ -181,6 +185,7 @@ mod tests {
             ("'10.77.0.2'", "'fd77::2'", "same IP version"),
             ("address = '10.77.0.2'", "lan = '10.77.0.2'", "peer.address"),
             ("[node]", "[node]\nprofile = 'igb'", "not used in host mode"),
+            ("[peer]", "[node.lan]\ngateway = ['10.77.0.9']\n[peer]", "not used in host mode"),
             ("address = '10.77.0.1'", "", "set node.address"),
         ] {
             let message = read(&in_host_mode().replacen(old, new, 1)).unwrap_err().to_string();

@@ -7,6 +7,7 @@ use strict_toml::OneOrMore;
 #[derive(Debug, Clone, Default, Deserialize)]
 pub struct LanSection {
     /// Interface name, PCI address or socket path, depending on the profile. A bond has a list of them. Required.
+    #[serde(default)]
     pub device: OneOrMore<String>,
     /// [Bond](networks.md#bonds) mode: `lacp` or `active-backup`. Required with several devices.
     pub bond: Option<String>,
@@ -15,6 +16,7 @@ pub struct LanSection {
     /// VLAN ID, 1 to 4094. Captures omit the tag. Default: untagged.
     pub vlan: Option<u16>,
     /// The node's address with prefix length, one per IP version of this network's VIPs. Required.
+    #[serde(default)]
     pub address: OneOrMore<String>,
     /// Default gateway, one per IP version; may be link-local. Without a gateway, replies go to the sender's MAC
     /// address, which a new primary does not know. Default: none.
