@@ -77,8 +77,24 @@ impl<N: Nic> Group<N> {
             self.capture(now_us, mode, selected, frames, io);
         } else if common_case && self.replica.stepper.has_forwarded() {
             self.forward_burst(now_us, frames, io);
+        } else if common_case {
+            self.receive_served(now_us, frames, io);
         } else {
             frames.drain(..).for_each(|frame| self.receive_lan_frame(now_us, mode, frame, io));
+        }
+    }
+
+    /// Processes a burst while this node serves. The constant mode removes two branches for each frame.
+    #[inline(never)]
+    fn receive_served(
+        &mut self,
+        now_us: u64,
+        frames: &mut ArrayVec<N::Frame, BURST>,
+        io: &mut Io<N>,
+    ) {
+        let mode = RxMode { buffers: false, common_case: true };
+        for frame in frames.drain(..) {
+            self.receive_lan_frame(now_us, mode, frame, io);
         }
     }
 

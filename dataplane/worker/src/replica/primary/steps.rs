@@ -240,10 +240,8 @@ impl<N: Nic> Stepper<N> {
             let vmac = self.ownership.vmac;
             let (step, waiting) = self.step_of(index);
             let mut arrivals = Arrivals::new();
-            for waiting in accepted(&waiting[..count], refused) {
-                learn_neighbor(now.local_us, vmac, waiting.frame.bytes(), io);
-                arrivals.push(waiting.arrival());
-            }
+            let segments = accepted(&waiting[..count], refused);
+            collect_arrivals(now.local_us, vmac, segments, &mut arrivals, io);
             step.run(now, Input::Segments(&arrivals), loan, io);
         }
         io.counters.segments += accepted_count;
@@ -299,6 +297,23 @@ fn large_segments<F: Frame>(waiting: &[Waiting<F>]) -> u64 {
 fn accepted<F>(waiting: &[Waiting<F>], refused: u64) -> impl Iterator<Item = &Waiting<F>> {
     let numbered = waiting.iter().enumerate();
     numbered.filter(move |(number, _)| refused >> number & 1 == 0).map(|(_, waiting)| waiting)
+}
+
+// As a separate function, the loop keeps its variables in registers.
+#[inline(never)]
+fn collect_arrivals<'a, N: Nic>(
+    now_us: u64,
+    vmac: Mac,
+    segments: impl Iterator<Item = &'a Waiting<N::Frame>>,
+    arrivals: &mut Arrivals<'a>,
+    io: &mut Io<N>,
+) where
+    N::Frame: 'a,
+{
+    for waiting in segments {
+        arrivals.push(waiting.arrival());
+        learn_neighbor(now_us, vmac, waiting.frame.bytes(), io);
+    }
 }
 
 /// Learns the sender's MAC address, unless the peer has forwarded the frame.
