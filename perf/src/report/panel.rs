@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use plotters::{
-    prelude::{DashedLineSeries, DrawingBackend, EmptyElement, LineSeries, Rectangle, Text},
+    prelude::{DrawingBackend, EmptyElement, LineSeries, PathElement, Rectangle, Text},
     style::{
         Color, RGBColor, WHITE,
         text_anchor::{HPos, VPos},
@@ -229,10 +229,7 @@ fn marks<B: DrawingBackend>(
     for (index, run) in runs {
         for mark in &run.marks {
             let at = mark.at_us as f64 / 1e6;
-            let style = color(*index).mix(0.8).stroke_width(zoom.unsigned_abs());
-            let dashes =
-                DashedLineSeries::new([(at, y.from), (at, y.to)], 6 * zoom, 4 * zoom, style);
-            chart.draw_series(dashes).map_err(draw_error)?;
+            dashed_vertical(chart, zoom, (at, y.from), color(*index))?;
             if labeled.contains(&mark.label.as_str()) {
                 continue;
             }
@@ -241,6 +238,26 @@ fn marks<B: DrawingBackend>(
             labeled.push(&mark.label);
         }
     }
+    Ok(())
+}
+
+/// Draws a dashed line from `foot` to the top of the chart.
+///
+/// plotters' own dashed lines call `hypotf`, which would make the packaged program require glibc 2.35.
+fn dashed_vertical<B: DrawingBackend>(
+    chart: &mut Chart<'_, B>,
+    zoom: i32,
+    foot: (f64, f64),
+    color: RGBColor,
+) -> anyhow::Result<()> {
+    let style = color.mix(0.8).stroke_width(zoom.unsigned_abs());
+    let height = chart.plotting_area().dim_in_pixel().1.cast_signed() - 1;
+
+    let dashes = (0..height).step_by(10 * zoom.unsigned_abs() as usize).map(|start| {
+        let end = height.min(start + 6 * zoom);
+        EmptyElement::at(foot) + PathElement::new([(0, -start), (0, -end)], style)
+    });
+    chart.draw_series(dashes).map_err(draw_error)?;
     Ok(())
 }
 
