@@ -38,16 +38,16 @@ jobs:
         run: |
           scripts/package --pgo --test
           mkdir dist
-          # Each package depends on the DPDK of the Debian release that has built it.
-          for file in target/debian/*.deb; do
+          # This package depends on the DPDK of the Debian release that has built it.
+          for file in target/packages/holdfast_*-1_*.deb; do
             name=${file##*/}
             cp "$file" "dist/${name%_*}_${CODENAME}_${name##*_}"
           done
-      - name: Add the tarball, and the source of the LGPL library that it contains
+      - name: Add the static build, and the source of the LGPL library that it contains
         if: matrix.codename == 'bookworm'
         working-directory: dist
         run: |
-          cp ../target/holdfast-*.tar.gz .
+          cp ../target/packages/*{.tar.gz,.rpm,static*.deb,.cdx.json} .
           sed -i 's/^Types: deb$/Types: deb deb-src/' /etc/apt/sources.list.d/debian.sources
           apt-get update -qq
           apt-get source --download-only "$(dpkg-query -W -f='${source:Package}=${source:Version}' libnuma-dev)"
