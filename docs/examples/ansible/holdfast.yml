@@ -12,16 +12,25 @@
       ansible.builtin.set_fact:
         holdfast_unit: "{{ 'holdfast' if inventory_hostname in groups.nodes else 'holdfast-witness' }}"
         holdfast_file: "/etc/holdfast/{{ 'node' if inventory_hostname in groups.nodes else 'witness' }}.toml"
+        holdfast_format: "{{ 'rpm' if holdfast_package.endswith('.rpm') else 'deb' }}"
 
     - name: Copy the package
       ansible.builtin.copy:
         src: "{{ holdfast_package }}"
-        dest: /var/cache/holdfast.deb
+        dest: /var/cache/holdfast.{{ holdfast_format }}
         mode: "0644"
 
-    - name: Install the package, which restarts nothing
+    - name: Install the Debian package, which restarts nothing
       ansible.builtin.apt:
         deb: /var/cache/holdfast.deb
+      when: holdfast_format == 'deb'
+
+    - name: Install the RPM, which restarts nothing
+      ansible.builtin.dnf:
+        name: /var/cache/holdfast.rpm
+        # The RPM is not signed.
+        disable_gpg_check: true
+      when: holdfast_format == 'rpm'
 
     - name: Write the configuration
       ansible.builtin.template:
