@@ -21,11 +21,16 @@ pub fn check(cluster: &Cluster, node: &Node, check: &mut Checker) {
     check.require(node.cores.len() <= usize::from(cluster.shards), "node.cores", message, hint);
 }
 
-/// Returns the smallest shard count from 16 on that keeps this many cores busy, or else the largest one.
+/// Returns the smallest shard count from 16 on that keeps this many cores busy, or else the one that comes closest.
 #[must_use]
 pub fn shards_for_cores(cores: usize) -> u16 {
+    let idle_cores = |&shards: &u16| match uses_all(cores, shards) {
+        true => 0,
+        false => cores - equivalent_cores(cores, shards),
+    };
+    let candidates = STEERABLE_SHARDS.into_iter().filter(|&shards| usize::from(shards) >= cores);
     let [.., largest] = STEERABLE_SHARDS;
-    STEERABLE_SHARDS.into_iter().find(|&shards| uses_all(cores, shards)).unwrap_or(largest)
+    candidates.min_by_key(idle_cores).unwrap_or(largest)
 }
 
 pub fn idle_warning(cores: usize, shards: u16) -> Option<String> {
@@ -71,8 +76,10 @@ mod tests {
     #[test]
     fn chosen_shards_keep_the_cores_busy() {
         assert_eq!([1, 8, 9, 12, 16, 22, 64].map(shards_for_cores), [16, 16, 128, 32, 16, 64, 64]);
-        for cores in 1..=24 {
+        for cores in 1..=17 {
             assert_eq!(idle_warning(cores, shards_for_cores(cores)), None);
         }
+        // No steerable count lets 18 cores carry more than 16.
+        assert_eq!(shards_for_cores(18), 32);
     }
 }

@@ -324,7 +324,7 @@ fn shard_keys(cores: usize) -> String {
         return String::new();
     }
     format!(
-        "# These shards keep {cores} cores busy. Changing their number needs a full stop.\n\
+        "# Chosen for {cores} cores. Changing the number of shards needs a full stop.\n\
          shards = {shards}\nbuffer_mib = {}\n",
         shards * BUFFER_MIB_PER_SHARD
     )
