@@ -339,8 +339,13 @@ static __always_inline __u64 header_len(const struct packet *packet)
 {
     __u64 len = packet->tcp.doff * 4;
 
+    // The barriers keep the compiler from merging both comparisons into one on a copy, from which older verifiers learn
+    // no lower bound.
     asm volatile("" : "+r"(len));
-    return len >= 4 * TCP_WORDS && len <= 4 * MAX_TCP_WORDS ? len : 0;
+    if (len < 4 * TCP_WORDS)
+        return 0;
+    asm volatile("" : "+r"(len));
+    return len <= 4 * MAX_TCP_WORDS ? len : 0;
 }
 
 static __always_inline void replace(struct header *header, const int at, __u32 value)
