@@ -39,7 +39,8 @@ fn check_built_in(required: &[String], report: &mut Report) {
         if is_built_in(name) {
             report.ok(AREA, format!("driver {name} is built in"));
         } else {
-            let remedy = "install Holdfast's Debian package, or use the packet_socket profile";
+            let remedy =
+                "use the packet_socket profile, or a build with the system's DPDK; see install.md";
             report.error(AREA, format!("driver {name} is not part of this static build"), remedy);
         }
     }
