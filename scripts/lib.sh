@@ -62,7 +62,7 @@ apt_install() {
 need_programs() {
     local entry missing=()
     for entry in "$@"; do command -v "${entry%:*}" >/dev/null || missing+=("${entry#*:}"); done
-    [ ${#missing[@]} -eq 0 ] || die "required programs are missing; run 'apt install ${missing[*]}'"
+    [ ${#missing[@]} -eq 0 ] || die "required programs are missing; on Debian or Ubuntu, run 'apt install ${missing[*]}'"
 }
 
 # until_true SECONDS WHAT COMMAND…: polls COMMAND until it succeeds; dies naming WHAT at the deadline.
