@@ -131,10 +131,23 @@ impl Backend {
         backend
     }
 
-    /// Refills the backlog of listening sockets.
+    /// Refills the backlog of listening sockets, or empties it while the backend refuses connections.
     fn listen(&mut self) {
+        if self.refuses {
+            // A handshake that is in progress may still complete. If it is reset, its socket listens again.
+            let sockets = &mut self.sockets;
+            self.listening.retain(|handle| {
+                let is_listening = sockets.get::<Socket<'static>>(*handle).state() == State::Listen;
+                if is_listening {
+                    sockets.remove(*handle);
+                }
+                !is_listening
+            });
+            return;
+        }
+
         let free = self.listening.iter().filter(|handle| self.state(**handle) == State::Listen);
-        for _ in free.count()..if self.refuses { 0 } else { BACKLOG } {
+        for _ in free.count()..BACKLOG {
             let mut socket = self.plan.options.socket();
             socket.listen(BACKEND_PORT).expect("a new socket should be able to listen");
             self.listening.push(self.sockets.add(socket));
@@ -188,17 +201,6 @@ impl Backend {
     /// Sets whether new connections are refused.
     pub fn refuse(&mut self, refuses: bool) {
         self.refuses = refuses;
-        if refuses {
-            // Handshakes that are in progress may still complete.
-            let sockets = &mut self.sockets;
-            self.listening.retain(|handle| {
-                let is_listening = sockets.get::<Socket<'static>>(*handle).state() == State::Listen;
-                if is_listening {
-                    sockets.remove(*handle);
-                }
-                !is_listening
-            });
-        }
         self.listen();
     }
 
