@@ -156,6 +156,7 @@ impl<N: Nic> Group<N> {
             self.handle_queries(now_us, io);
         }
         self.replica.stepper.end_unused_leases();
+        self.replica.expire_queued(now_us, io);
         self.replica.stepper.log.resolve_peers(now_us, io);
         self.overload.poll(now_us, &mut self.replica, io);
         self.unserved.poll(now_us, &self.replica, io);

@@ -16,11 +16,14 @@ use crate::io::{Io, Ports};
 use crate::nic::{Frame, Nic};
 use crate::replica::{Replica, State, Stepper};
 
+/// How long an old primary queues segments for its successor. Older ones have been retransmitted (RFC 6298 2.1).
+const HOLD_US: u64 = 1_000_000;
+
 impl<N: Nic> Replica<N> {
     /// Returns whether client frames are expected here, because this node is active, is about to be, or recently was.
     pub fn expects_frames(&self) -> bool {
         let follows = matches!(self.state, State::Spare | State::Joining | State::Following);
-        !follows || self.holds_segments || self.directive.forward_to.is_some()
+        !follows || self.holds_until_us.is_some() || self.directive.forward_to.is_some()
     }
 
     /// Returns whether stepping has stopped for a switchover. Pending kicks, settings changes and deferred work are
@@ -62,7 +65,7 @@ impl<N: Nic> Replica<N> {
     }
 
     /// Turns the primary into a backup that keeps its shards. The new primary's log starts from the same state.
-    pub(in crate::replica) fn become_backup(&mut self, io: &mut Io<N>) {
+    pub(in crate::replica) fn become_backup(&mut self, now_us: u64, io: &mut Io<N>) {
         self.leave_service(io);
         for slot in &mut self.stepper.shards.slots {
             slot.errors.clear();
@@ -74,7 +77,7 @@ impl<N: Nic> Replica<N> {
         self.follow_log(Some(0), io);
         self.state = State::Following;
         // Queue segments for the new primary until it is active, or for this node if the switchover fails.
-        self.holds_segments = true;
+        self.holds_until_us = Some(now_us + HOLD_US);
         self.blocked = true;
     }
 
@@ -99,7 +102,7 @@ impl<N: Nic> Replica<N> {
         let is_taking_over = matches!(self.state, State::Applying { .. } | State::Ready);
         // Behind a router, a new primary is silent until it learns that the route exists.
         let may_serve = !silent || io.ports.lan.net.router.is_some();
-        let should_queue = self.holds_segments || is_taking_over && may_serve;
+        let should_queue = self.holds_until_us.is_some() || is_taking_over && may_serve;
         if !should_queue || !self.may_be_ours(port) {
             io.counters.drop_not_serving += 1;
             return;
@@ -114,12 +117,25 @@ impl<N: Nic> Replica<N> {
         peer: PeerIndex,
         io: &mut Io<N>,
     ) {
-        self.holds_segments = false;
+        let vmac = self.stepper.ownership.vmac;
+        self.release_queued(|frame| forward_to_peer(now_us, vmac, peer, frame, io));
+    }
+
+    /// Drops the queued segments if they have not been forwarded in time, as happens after a stall of either node. A
+    /// later takeover would otherwise step them.
+    pub fn expire_queued(&mut self, now_us: u64, io: &mut Io<N>) {
+        if self.holds_until_us.is_some_and(|until_us| now_us > until_us) {
+            self.release_queued(|_| io.counters.drop_not_serving += 1);
+        }
+    }
+
+    fn release_queued(&mut self, mut handle: impl FnMut(N::Frame)) {
+        self.holds_until_us = None;
         self.blocked = false;
         for slot in &mut self.stepper.shards.slots {
             slot.screened = 0;
             for waiting in std::mem::take(&mut slot.waiting) {
-                forward_to_peer(now_us, self.stepper.ownership.vmac, peer, waiting.frame, io);
+                handle(waiting.frame);
             }
         }
     }
