@@ -188,8 +188,8 @@ mod tests {
             chain bridge0 { ip saddr 10.1.0.0/24 oifname != docker0 masquerade; }
             map networks { type ipv4_addr : verdict; flags interval; elements = { 10.1.0.0/25 : goto bridge0 }; }
             chain local { ip saddr vmap @networks; }
-            map bridges { type ifname : verdict; elements = { docker0 : jump local }; }
-            chain out { type nat hook postrouting priority 100; iifname vmap @bridges; }; }'");
+            map bridges { type ifname . inet_proto : verdict; elements = { docker0 . tcp : jump local }; }
+            chain out { type nat hook postrouting priority 100; iifname . meta l4proto vmap @bridges; }; }'");
         assert_eq!(found(""), "10.1.0.0..=10.1.0.127");
     }
 }

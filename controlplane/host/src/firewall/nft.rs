@@ -198,7 +198,7 @@ impl Parser {
                 )),
                 ("vmap", map) => {
                     let entry = |entry: &Value| {
-                        let key = self.conditions(&map["key"], "==", &entry[0]);
+                        let key = self.key_conditions(&map["key"], &entry[0]);
                         Some(rule(verdict(&entry[1])?, [&conditions[..], &key].concat()))
                     };
                     return self
@@ -220,6 +220,15 @@ impl Parser {
             }
         }
         Vec::new()
+    }
+
+    /// Returns the conditions under which a map's `key` has one element's `value`.
+    fn key_conditions(&self, key: &Value, value: &Value) -> Vec<Condition> {
+        let Some((fields, values)) = key.get("concat").zip(value.get("concat")) else {
+            return self.conditions(key, "==", value);
+        };
+        let parts = list(fields).iter().zip(list(values));
+        parts.flat_map(|(field, value)| self.conditions(field, "==", value)).collect()
     }
 
     fn conditions(&self, left: &Value, operator: &str, right: &Value) -> Vec<Condition> {

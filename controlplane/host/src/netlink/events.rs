@@ -4,12 +4,13 @@ use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::time::Duration;
 
+use netlink_packet_core::NlasIterator;
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::io::Errno;
 use rustix::net::{self, RecvFlags};
 
 use super::gateways::is_advertised_default;
-use super::{messages, subscribe};
+use super::{HEADER_LEN, messages, subscribe};
 
 /// Every event about a table, a chain or a rule contains the table's name.
 const OWN_TABLE: &[u8] = b"holdfast\0";
@@ -31,7 +32,7 @@ pub struct Changed {
     pub settings: bool,
     /// The default routes from IPv6 router advertisements.
     pub routers: bool,
-    /// Any table, chain or rule, but not the elements of a set.
+    /// Any table, chain, rule or verdict map, but not the elements of another set.
     pub firewall: bool,
     pub own_table: bool,
 }
@@ -82,11 +83,31 @@ impl HostEvents {
                 // A false match only costs a query.
                 changed.own_table |= message.windows(OWN_TABLE.len()).any(|it| it == OWN_TABLE);
             }
+            changed.firewall |= changes_verdict_map(kind, message);
         });
         changed.firewall |= has_lost;
         changed.own_table |= has_lost;
         changed
     }
+}
+
+/// Returns whether an event adds or deletes an element with a verdict. Other sets, such as block lists, change often.
+fn changes_verdict_map(kind: u16, message: &[u8]) -> bool {
+    // NFTA_SET_ELEM_LIST_ELEMENTS, NFTA_LIST_ELEM, NFTA_SET_ELEM_DATA and NFTA_DATA_VERDICT.
+    const PATH_TO_VERDICT: [u16; 4] = [3, 1, 2, 2];
+    const NFGENMSG_LEN: usize = 4;
+
+    let is_element =
+        matches!(i32::from(kind & 0xff), libc::NFT_MSG_NEWSETELEM | libc::NFT_MSG_DELSETELEM);
+    let attributes = message.get(HEADER_LEN + NFGENMSG_LEN..).unwrap_or_default();
+    is_element && has_attribute(attributes, &PATH_TO_VERDICT)
+}
+
+/// Returns whether there is a nested attribute with this path of types.
+fn has_attribute(attributes: &[u8], path: &[u16]) -> bool {
+    let Some((kind, rest)) = path.split_first() else { return true };
+    let mut valid = NlasIterator::new(attributes).map_while(Result::ok);
+    valid.any(|attribute| attribute.kind() == *kind && has_attribute(attribute.value(), rest))
 }
 
 /// Passes each queued message to `handle`, with its type. Returns whether the kernel has dropped any.
@@ -102,4 +123,29 @@ fn receive(socket: &OwnedFd, mut handle: impl FnMut(u16, &[u8])) -> bool {
         }
     }
     has_lost
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{enter_namespace, sh};
+
+    #[test]
+    #[ignore = "needs root"]
+    fn only_elements_with_a_verdict_change_the_firewall() {
+        enter_namespace();
+        sh("nft 'table ip site { chain out { }; set blocked { type ipv4_addr; }
+            map marks { type ifname : mark; }; map bridges { type ifname : verdict; }; }'");
+        let events = HostEvents::subscribe().unwrap();
+
+        for (command, expected) in [
+            ("add element ip site blocked { 10.0.0.1 }", false),
+            ("add element ip site marks { br0 : 1 }", false),
+            ("add element ip site bridges { br0 : jump out }", true),
+            ("delete element ip site bridges { br0 }", true),
+        ] {
+            sh(&format!("nft '{command}'"));
+            assert_eq!(events.wait(Duration::ZERO).firewall, expected, "{command}");
+        }
+    }
 }
