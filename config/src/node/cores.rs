@@ -17,8 +17,11 @@ pub fn check(cluster: &Cluster, node: &Node, check: &mut Checker) {
         check.require(seen.insert(core), "node.cores", message, "give each worker its own core");
     }
     let message = format!("{} cores but only {} shards", node.cores.len(), cluster.shards);
-    let hint = "raise cluster.shards (on both nodes) or list fewer cores";
-    check.require(node.cores.len() <= usize::from(cluster.shards), "node.cores", message, hint);
+    let hint = format!(
+        "list fewer cores, or set cluster.shards = {} on all nodes, which needs a full stop",
+        shards_for_cores(node.cores.len().max(1))
+    );
+    check.require(node.cores.len() <= usize::from(cluster.shards), "node.cores", message, &hint);
 }
 
 /// Returns the smallest shard count from 16 on that keeps this many cores busy, or else the one that comes closest.
