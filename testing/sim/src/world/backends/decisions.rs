@@ -148,7 +148,10 @@ impl World {
         let pool = pools.position(|own| own.name == pool).ok_or("an unknown pool is held")?;
         let writer = self.backends.decisions.writer.map(|(backend, _)| backend);
         let writer = writer.or(self.backends.writer.as_ref().map(|writer| writer.backend));
-        let backend = writer.map_or(0, |backend| backend - self.plan.backends_of(pool).start);
+        // Without a writer, the operator finds out which backend has the current data, as the manual requires.
+        let backends = self.plan.backends_of(pool);
+        let complete = || backends.clone().find(|&backend| self.missed_request(backend).is_none());
+        let backend = writer.or_else(complete).map_or(0, |backend| backend - backends.start);
 
         self.backends.decisions.stale.clear();
         self.nodes[index]

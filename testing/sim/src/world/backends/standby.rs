@@ -88,7 +88,7 @@ impl World {
     }
 
     /// Returns a request that a backend has not received, although a client has its complete response.
-    fn missed_request(&self, backend: usize) -> Option<Request> {
+    pub(super) fn missed_request(&self, backend: usize) -> Option<Request> {
         let jobs = self.hosts.iter().flat_map(|host| host.jobs());
         let mut completed = jobs.flat_map(|job| match &job.plan().work {
             Work::Session(session) => &session.requests[..job.progress().1],
