@@ -192,8 +192,15 @@ impl World {
             let has_no_successor = roles.contains(&Role::Primary(GateMode::Open));
             let is_primary = roles.iter().any(|role| matches!(role, Role::Primary(_)));
 
+            // A primary closes its gate before the register has admitted its backup. It may also have been replaced
+            // just now, after the holder timeout.
+            let state = &self.groups[group];
+            let was_only_holder = state.view.in_sync.len() == 1
+                && self.is_in_sync(group, broken.machine)
+                || matches!(state.excuse, Some((Excuse::GivenUp, _)));
+
             match broken.breakage {
-                Breakage::Lossy(..) if has_no_successor => {
+                Breakage::Lossy(..) if has_no_successor || was_only_holder => {
                     Some("a lossy primary served without a backup")
                 }
                 Breakage::Lossy(_, permille) if is_primary && permille < HEAVY_LOSS => {
