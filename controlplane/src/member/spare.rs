@@ -1,7 +1,7 @@
 //! The spare role: joining a primary, or serving once no other node can.
 //!
 //! The register decides who serves, and being in sync decides only what is kept. A *survivor* is a spare whose workers
-//! remember forwarded connections or operator commands. It starts alone, because a pair forms only from empty shards.
+//! remember connections or operator commands. It starts alone, because a pair forms only from empty shards.
 
 use crate::events::{Event, EventQueue};
 use crate::message::Heartbeat;

@@ -115,7 +115,9 @@ impl Remembered {
     pub fn is_worth_keeping(&self) -> bool {
         let mut pools = self.pools.iter().zip(self.files.configured_pools(&self.config));
 
-        self.forwarding.all().iter().flatten().any(can_resume)
+        // Without a reset, the idle endpoints of a lost connection would keep waiting.
+        !self.lost.is_empty()
+            || self.forwarding.all().iter().flatten().any(can_resume)
             || self.sticky.as_ref().is_some_and(|table| table.len() > 0)
             || pools.any(|(pool, config)| pool.deviates_from(config))
     }
