@@ -302,7 +302,10 @@ fn idle_relay_is_reset_on_both_sides() {
         remove_backup(&mut rig);
         assert!(!has_advanced || ping_pong(&mut rig, 100));
         rig.run_ms(500);
-        assert!(!remembers(&rig, 1), "a relay is no reason to start alone");
+        assert!(
+            remembers(&rig, 1),
+            "a pair that forms from empty shards would not reset the relay"
+        );
 
         start_survivor(&mut rig);
         let are_reset = |rig: &Rig| rig.client.end.is_some() && rig.backend.end.is_some();
