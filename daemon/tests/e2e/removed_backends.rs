@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::relay::{relay, serve, with_mode};
+use crate::relay::{serve, with_mode};
 use harness::{Lab, VIP, wait_for};
 
 const FIRST: &str = "10.77.0.10:9000";
@@ -54,20 +54,26 @@ fn removed_rows(lab: &Lab) -> Vec<String> {
 }
 
 #[test]
-fn command_fails_while_no_backup_can_confirm_it() {
-    let lab = Lab::up().set("LAB_EXTRA", relay(5432, "swmu", &[FIRST]));
+fn commands_fail_while_no_backup_can_confirm_them() {
+    let table = with_mode(5432, "swmu", &[FIRST], "forward = false\nsticky_s = 300");
+    let lab = Lab::up().set("LAB_EXTRA", table);
+    let _backend = serve(&lab, FIRST);
     lab.run_with(&[("LAB_DETECTION_MS", "10000"), ("LAB_LONE_START_MS", "100000")], &["start"]);
-    let drain = || lab.try_holdfast("backends", "a", &["drain", "5432/server-0"]);
+    let _clients = connect(&lab);
 
-    lab.run(&["freeze", "b"]);
-    let refusal = drain();
-    lab.run(&["thaw", "b"]);
-    let message = String::from_utf8_lossy(&refusal.stderr);
-    assert!(
-        !refusal.status.success() && message.contains("no backup has confirmed"),
-        "{refusal:?}"
-    );
-    assert!(drain().status.success());
+    for (command, arguments) in
+        [("sticky", ["--clear", "--all"]), ("backends", ["drain", "5432/server-0"])]
+    {
+        lab.run(&["freeze", "b"]);
+        let refusal = lab.try_holdfast(command, "a", &arguments);
+        lab.run(&["thaw", "b"]);
+        let message = String::from_utf8_lossy(&refusal.stderr);
+        assert!(
+            !refusal.status.success() && message.contains("no backup has confirmed"),
+            "{refusal:?}"
+        );
+        lab.holdfast(command, "a", &arguments);
+    }
 }
 
 fn stay_under_control(forward: bool) {

@@ -52,7 +52,7 @@ impl Sources {
     /// Returns false if this node is not the primary.
     pub(super) fn clear_here(&self, filter: &StickyFilter) -> Result<bool, RequestError> {
         let request = StickyRequest { clears: true, ..self.sticky_request(filter)? };
-        let is_done = self.scan(request, drop)?;
+        let is_done = self.scan(request, drop)? && self.wait_until(0, |_| true)?;
         if is_done {
             info!(pool = filter.pool, client = filter.client, "sticky clients cleared");
         }
