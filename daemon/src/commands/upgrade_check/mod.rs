@@ -56,6 +56,8 @@ struct Findings {
     obstacles: Vec<String>,
     /// The conditions that could not be verified.
     unchecked: Vec<String>,
+    /// What the other release does differently with the same file.
+    changes: Vec<String>,
     /// Present if the state would be copied as snapshots.
     #[serde(skip_serializing_if = "Option::is_none")]
     pause: Option<Pause>,
@@ -113,6 +115,9 @@ fn examine(args: &UpgradeCheckArgs, node: &RunningNode, other: &Release) -> Find
     }
 
     let config = files::examine(node, other, args.node.config.as_deref(), &mut findings);
+    if let Some(config) = &config {
+        release::examine_defaults(&node.status, other, config, &mut findings);
+    }
     if node.status.versions.log != other.versions.log {
         let speed = link::speed(node, config.as_ref(), args.link_mbit);
         pause::examine(&node.status, speed, &mut findings);
@@ -179,6 +184,7 @@ impl Verdict {
             + &line("link", running.link, other.link)
             + &line("control", running.control, other.control)
             + &pause.unwrap_or_default()
+            + &list("change", &findings.changes)
             + &list("obstacle", &findings.obstacles)
             + &list("not checked", &findings.unchecked)
             + if *way == UpgradeMethod::None { "" } else { STEPS }

@@ -8,7 +8,7 @@ use std::{
 
 use admin::Status;
 use anyhow::{Context, ensure};
-use config::versions;
+use config::{ModeReason, NodeConfig, versions};
 use controlplane::status::{PeerStatus, Versions};
 use serde::Serialize;
 
@@ -131,6 +131,26 @@ pub fn examine_connections(status: &Status, other: &Release, findings: &mut Find
         findings.obstacles.push(format!(
             "{LAST_SERIES} cannot take over late-bound connections, and the node has {count};\n\
              set forward = false in their pools, reload all nodes, and let the connections end (see `holdfast conns`)"
+        ));
+    }
+}
+
+/// Reports the pools that the running release relays, and the other one forwards.
+pub fn examine_defaults(
+    status: &Status,
+    other: &Release,
+    config: &NodeConfig,
+    findings: &mut Findings,
+) {
+    if status.versions.log != LAST_LOG || other.versions.log == LAST_LOG {
+        return;
+    }
+
+    let pools = config.cluster.pools.iter().zip(&config.cluster.mode_reasons);
+    for (pool, _) in pools.filter(|(_, reason)| **reason == ModeReason::Default) {
+        findings.changes.push(format!(
+            "pool {} will forward its new connections; to keep relaying them, set forward = false",
+            pool.name
         ));
     }
 }

@@ -2,7 +2,7 @@
 
 use std::io::Write as _;
 
-use harness::{Backend, Lab, text, wait_for};
+use harness::{Backend, Lab, items, text, wait_for};
 
 use super::check::assert_refused;
 use super::{
@@ -58,9 +58,14 @@ fn keyless_pool_forwards_after_an_upgrade_and_connections_keep_their_mode() {
     let (lab, _backend) = start_last_release(&settings);
 
     let mut connections = vec![open(&lab, KEYLESS)];
-    assert_approved(&check(&lab, "a", &[]));
+    let verdict = check(&lab, "a", &[]);
+    assert_approved(&verdict);
+    let changes = items(&verdict["changes"]);
+    assert!(changes.len() == 1 && text(&changes[0]).starts_with("pool 8080 will"), "{verdict}");
+
     restart_without_warnings(&lab, &["b", "a"], &settings);
     lab.settle();
+    assert!(items(&check(&lab, "a", &[])["changes"]).is_empty());
     connections.extend([open(&lab, KEYLESS), open(&lab, RELAYING)]);
     assert_modes(&lab, &connections, &["relayed", "forwarded", "relayed"]);
 
