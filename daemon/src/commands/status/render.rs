@@ -435,8 +435,11 @@ fn dropped(status: &Status) -> String {
     if reasons.is_empty() { "none".into() } else { reasons.join(", ") }
 }
 
-/// Renders the steps of a role change, each with its time.
+/// Renders the steps of a role change in the order in which they happened, each with its time.
 fn render_steps(steps: impl IntoIterator<Item = (&'static str, Option<u64>)>) -> String {
+    let mut steps = Vec::from_iter(steps);
+    steps.sort_by_key(|(_, after_us)| after_us.unwrap_or(u64::MAX));
+
     let mut table = Table::default();
     for (step, after_us) in steps {
         let after = after_us.map_or("not yet".into(), |us| format!("{} us", text::count(us)));
@@ -475,4 +478,17 @@ fn refusals(status: &Status) -> String {
         )
     };
     status.member.refusals.iter().map(refusal).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn steps_are_in_the_order_in_which_they_happened() {
+        let steps = [("won", Some(5)), ("kick", None), ("claim", Some(9)), ("packet", Some(5))];
+        let text = render_steps(steps);
+        let names = text.lines().filter_map(|line| line.split_whitespace().next());
+        assert_eq!(Vec::from_iter(names), ["won", "packet", "claim", "kick"]);
+    }
 }
