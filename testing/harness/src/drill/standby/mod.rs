@@ -115,7 +115,9 @@ pub fn run(args: &Args) -> bool {
 }
 
 fn start(arguments: &[&str]) -> Lab {
-    let (lab, mut services) = (Lab::up_with(arguments).with_web_ports(), String::new());
+    // A stateful standby needs a witness.
+    let lab = Lab::up_with(&[&["--register", "raft"], arguments].concat()).with_web_ports();
+    let mut services = String::new();
     lab.sh("mkdir -m 777 root-{a,b}; truncate -s 32M image-{a,b}; head -c 24M /dev/urandom >large; tail -c 1536K large >paced");
     for (kind, port, standby) in POOLS {
         for release in ["active", "both"] {
