@@ -190,9 +190,8 @@ pub(crate) fn return_to_sender<N: Nic>(
     match lan.next_hop_mac(packet) {
         Some(mac) => link[6..12].copy_from_slice(&mac.0),
         None if is_addressed_to(frame, lan.local.mac) => {
-            // All of a group's frames may arrive through a peer, so resolve the sender for its next attempt.
-            if let Some(to) = destination_of(packet).filter(|_| lan.local.layout.shares_addresses())
-            {
+            // All of the sender's frames may arrive through a peer, so resolve it for its next attempt.
+            if let Some(to) = destination_of(packet) {
                 lan.solicit_once(now_us, to, counters);
             }
             counters.drop_neighbour_silent += 1;
