@@ -112,7 +112,8 @@ pub struct Connection {
     unacked: VecDeque<Transmission>,
     /// The connection that a late duplicate of the client's SYN opens after this one has closed.
     successor: Option<Box<Connection>>,
-    /// The successor if the service had already reset this connection, and its RST was still in the gate.
+    /// The successor if the service had already reset this connection, and its RST was still in the gate. The first
+    /// SYN-ACK may still have been there too.
     successor_after_reset: Option<Box<Connection>>,
     /// Whether a late duplicate of a cookie ACK has reopened the closed connection without the client's knowledge.
     reopened: bool,
@@ -190,7 +191,7 @@ impl Connection {
         self.reset |= segment.has(flags::RST);
         if (self.state == State::Closed || self.reset) && segment.has(flags::SYN) {
             self.successor = Some(Box::new(Connection::new(segment, self.sender)));
-        } else if self.offer.is_some() && segment.has(flags::SYN) {
+        } else if self.max_delivered > 0 && segment.has(flags::SYN) {
             self.successor_after_reset = Some(Box::new(Connection::new(segment, self.sender)));
         }
         let start = offset(segment.seq, self.irs, self.max_delivered);

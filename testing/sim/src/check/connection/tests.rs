@@ -27,6 +27,17 @@ fn syn() -> Segment {
     }
 }
 
+fn syn_ack(seq: u32) -> Segment {
+    Segment {
+        seq,
+        flags: flags::SYN | flags::ACK,
+        mss: Some(1_460),
+        scale: Some(0),
+        sack_permitted: true,
+        ..outgoing(0, &[], 1)
+    }
+}
+
 /// Builds a client segment that starts at offset `seq`. The SYN is at offset 0.
 fn incoming(seq: u32, len: usize, ack: u32) -> Segment {
     Segment {
@@ -57,14 +68,7 @@ impl Fixture {
     fn new() -> Fixture {
         let connection = Connection::new(&syn(), FIRST);
         let mut fixture = Fixture { connection, coverage: Coverage::default(), now_ns: 0 };
-        let response = Segment {
-            flags: flags::SYN | flags::ACK,
-            mss: Some(1_460),
-            scale: Some(0),
-            sack_permitted: true,
-            ..outgoing(0, &[], 1)
-        };
-        assert_eq!(fixture.sends(&response), Ok(true));
+        assert_eq!(fixture.sends(&syn_ack(SERVICE_ISN)), Ok(true));
         fixture.receives(&incoming(1, 100, 1));
         assert_eq!(fixture.connection.state, State::Established);
         assert_eq!(fixture.sends(&outgoing(1, b"hello", 101)), Ok(true));
@@ -96,17 +100,9 @@ impl Fixture {
 
 #[test]
 fn late_duplicate_syn_opens_new_connection_after_close() {
-    let response = |seq| Segment {
-        seq,
-        flags: flags::SYN | flags::ACK,
-        mss: Some(1_460),
-        scale: Some(0),
-        sack_permitted: true,
-        ..outgoing(0, &[], 1)
-    };
     let mut fixture = Fixture::new();
     fixture.receives(&syn());
-    assert!(fixture.sends(&response(77)).is_err(), "the first connection is still open");
+    assert!(fixture.sends(&syn_ack(77)).is_err(), "the first connection is still open");
     let mut fixture = Fixture::new();
     fixture.receives(&Segment { flags: flags::ACK | flags::FIN, ..incoming(101, 0, 6) });
     let fin = Segment { flags: flags::ACK | flags::FIN, ..outgoing(6, &[], 102) };
@@ -114,11 +110,29 @@ fn late_duplicate_syn_opens_new_connection_after_close() {
     fixture.receives(&incoming(102, 0, 7));
     assert_eq!(fixture.connection.state, State::Closed);
     let mut without = fixture.connection.clone();
-    let result = without.check_sent(9 * MS, &response(77), FIRST, &Coverage::default());
+    let result = without.check_sent(9 * MS, &syn_ack(77), FIRST, &Coverage::default());
     assert!(result.is_err(), "no new SYN was received");
     fixture.receives(&syn());
-    assert!(fixture.sends(&response(77)).is_ok());
+    assert!(fixture.sends(&syn_ack(77)).is_ok());
     assert_eq!(fixture.connection.state, State::SynReceived);
+}
+
+#[test]
+fn repeated_syn_opens_new_connection_after_gated_reset() {
+    let second_offer = |syns: usize, is_reset: bool| {
+        let connection = Connection::new(&syn(), FIRST);
+        let mut fixture = Fixture { connection, coverage: Coverage::default(), now_ns: 0 };
+        (1..syns).for_each(|_| fixture.receives(&syn()));
+        assert!(fixture.sends(&syn_ack(SERVICE_ISN)).is_ok());
+        if is_reset {
+            assert!(fixture.sends(&Segment { flags: flags::RST, ..outgoing(1, &[], 1) }).is_ok());
+        }
+        fixture.sends(&syn_ack(77))
+    };
+
+    assert_eq!(second_offer(2, true), Ok(true));
+    assert!(second_offer(1, true).is_err(), "no new SYN was received");
+    assert!(second_offer(2, false).is_err(), "the first connection is still open");
 }
 
 #[test]
