@@ -105,7 +105,9 @@ scenario_tls() {
 
 scenario_routes() {
     stage_named_socket
-    run_measurements "$LAB_DIR" named_socket_{ecdsa,rpc,down}
+
+    local load
+    for load in ecdsa rpc down; do "measure_named_socket_$load"; done
     need_equal_states "$LAB_DIR"
 }
 
