@@ -63,16 +63,15 @@ impl Exchange {
 
     /// Returns the byte at offset `at` of the client's stream.
     #[must_use]
+    #[inline]
     pub fn client_byte(&self, at: u64) -> u8 {
-        match self.header().get(at as usize) {
-            Some(byte) => *byte,
-            None => pattern(at + self.number * 7_777),
-        }
+        if at < HEADER_LEN { self.header()[at as usize] } else { pattern(at + self.number * 7_777) }
     }
 
     /// Returns the byte at offset `at` of the backend's stream. With `differs`, only the first part matches the other
     /// backends.
     #[must_use]
+    #[inline]
     pub fn backend_byte(&self, at: u64, differs: bool) -> u8 {
         pattern(at + self.backend_offset()) ^ u8::from(differs && at >= self.down / 16)
     }

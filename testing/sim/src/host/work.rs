@@ -173,6 +173,7 @@ impl Work {
 
 /// Returns byte `i` of the stream pattern, as specified in the documentation of the services.
 #[must_use]
+#[inline]
 pub fn pattern(i: u64) -> u8 {
     (i.wrapping_mul(2_654_435_761) >> 16) as u8
 }

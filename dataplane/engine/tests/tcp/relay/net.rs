@@ -144,6 +144,7 @@ fn endpoint_config(port: u16, key: u8) -> SettingsBuilder {
 }
 
 /// Returns the byte at `offset` of an exchange, in the direction that `up` selects.
+#[inline]
 fn payload_byte(exchange: usize, up: bool, offset: u64) -> u8 {
     if up && offset < HEADER_LEN {
         return (exchange as u64).to_le_bytes()[offset as usize];

@@ -197,6 +197,7 @@ pub fn client(port: u16) -> Endpoint {
 }
 
 /// Returns byte `i` of the stream pattern.
+#[inline]
 pub fn pattern(i: u64) -> u8 {
     (i.wrapping_mul(2_654_435_761) >> 16) as u8
 }
